@@ -385,7 +385,10 @@ impl Cell {
         let _writing = self.writing.lock().await;
         let prepared = self.closed.run_until_cancelled(preparation).await;
         prepared.ok_or(MachineFault::Closed)??;
-        self.apply(item)
+        match self.slices(&item) {
+            Some(slices) => self.apply_sliced(item, slices).await,
+            None => self.apply(item),
+        }
     }
 
     /// Applies an entry that is long or needs the disk. That is read on another thread, and without the lock of the mark.
@@ -430,14 +433,11 @@ impl Cell {
         Ok(())
     }
 
-    fn is_long(&self, (entry, _): &EntryResponder<TypeConfig>) -> bool {
-        let command = entry.payload.command.as_ref();
-        command.is_some_and(|it| {
-            self.machine
-                .clone()
-                .slices(position_of(entry), &it.0, false)
-                .is_some()
-        })
+    fn slices(&self, (entry, responder): &EntryResponder<TypeConfig>) -> Option<Slices> {
+        let command = entry.payload.command.as_ref()?;
+        self.machine
+            .clone()
+            .slices(position_of(entry), &command.0, responder.is_some())
     }
 
     /// Applies an entry, or returns it if it needs the disk.
@@ -477,7 +477,7 @@ impl Cell {
             let this = self.clone();
             let applying = self.env.background(move || {
                 while let Some(item) = items.next() {
-                    if this.preparation(&item).is_some() || this.is_long(&item) {
+                    if this.preparation(&item).is_some() || this.slices(&item).is_some() {
                         return Ok((Some(item), items));
                     }
                     this.apply(item)?;

@@ -56,7 +56,10 @@ fn expected_bytes(count: usize) -> usize {
     const VALUE_BYTES: usize = 1 << 20;
     /// Most values are far smaller. If none is, the tenant still stays below an overdraft.
     const OVERBOOKING: usize = 4;
-    count.saturating_mul(VALUE_BYTES).min(client::grpc::MESSAGE_BYTES_MAX) / OVERBOOKING
+    count
+        .saturating_mul(VALUE_BYTES)
+        .min(client::grpc::MESSAGE_BYTES_MAX)
+        / OVERBOOKING
 }
 
 /// The most values in a page that was asked for with this limit.

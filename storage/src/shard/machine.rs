@@ -39,6 +39,7 @@ use super::results::Results;
 use super::rules::Rules;
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
 use super::session_order::Owner;
+use super::staged::Unpacked;
 use super::transaction::Acted;
 use super::ttl::{Clock, Expiries, Expiry};
 use crate::counter::COUNTER_MAX;
@@ -599,8 +600,48 @@ impl State {
         }
     }
 
+    /// The staged keys that a write to entities brings, or else its outcome.
+    ///
     /// A missing marker is a conflict and not a refusal, so that the session remembers it: a late copy must not
     /// succeed after the entity has returned.
+    fn check_entity(
+        &self,
+        entity: &EntityWrite,
+        change: &Change<'_>,
+        stored: &StoredValues,
+    ) -> Result<Option<Unpacked>, OutcomeKind> {
+        if !entity
+            .markers
+            .iter()
+            .all(|marker| self.has_marker(marker, self.revision))
+        {
+            return Err(OutcomeKind::Step(StepOutcome::Conflict { fence: 0 }));
+        }
+        if !self.request_ids.has_room_for(&entity.request_ids) {
+            return Err(OutcomeKind::Refused(Refusal::TooManyRequestIds));
+        }
+        match (entity.staged.as_ref().filter(|_| self.rules >= Rules::V8), change) {
+            (None, _) => Ok(None),
+            (
+                Some(staged),
+                Change::Step(super::intents::Step {
+                    kind: Some(super::intents::StepKind::Commit(commit)),
+                    ..
+                }),
+            ) => self.unpack(staged, &entity.owner, &commit.part, stored).map(Some),
+            (Some(_), _) => Err(OutcomeKind::Refused(Refusal::Invalid)),
+        }
+    }
+
+    /// Whether the mutation is a commit that will write its staged keys. It changes only what its answer will anyway.
+    pub(super) fn will_unpack(&mut self, mutation: &Mutation, stored: &StoredValues) -> bool {
+        let (Some(entity), Ok(Admission::Execute(change))) = (&mutation.entity, self.admit(mutation)) else {
+            return false;
+        };
+        matches!(self.check_entity(entity, &change, stored), Ok(Some(_)))
+            && matches!(change, Change::Step(step) if self.will_commit(step, stored))
+    }
+
     fn execute_in_entity(
         &mut self,
         entity: &EntityWrite,
@@ -608,29 +649,9 @@ impl State {
         stored: &StoredValues,
         results: Results,
     ) -> OutcomeKind {
-        if !entity
-            .markers
-            .iter()
-            .all(|marker| self.has_marker(marker, self.revision))
-        {
-            return OutcomeKind::Step(StepOutcome::Conflict { fence: 0 });
-        }
-        if !self.request_ids.has_room_for(&entity.request_ids) {
-            return OutcomeKind::Refused(Refusal::TooManyRequestIds);
-        }
-        let unpacked = match (entity.staged.as_ref().filter(|_| self.rules >= Rules::V8), change) {
-            (None, _) => None,
-            (
-                Some(staged),
-                Change::Step(super::intents::Step {
-                    kind: Some(super::intents::StepKind::Commit(commit)),
-                    ..
-                }),
-            ) => match self.unpack(staged, &entity.owner, &commit.part, stored) {
-                Ok(unpacked) => Some(unpacked),
-                Err(outcome) => return outcome,
-            },
-            (Some(_), _) => return OutcomeKind::Refused(Refusal::Invalid),
+        let unpacked = match self.check_entity(entity, change, stored) {
+            Ok(unpacked) => unpacked,
+            Err(outcome) => return outcome,
         };
         let outcome = self.execute(change, stored, results);
         if let OutcomeKind::Transacted { .. } = outcome {

@@ -128,7 +128,10 @@ impl State {
             .filter_map(|it| it.entity.as_ref())
         {
             entity.markers.iter().for_each(|marker| self.touch(marker));
-            if entity.staged.is_some() {
+            if let Some(staged) = &entity.staged {
+                staged.keys().for_each(|chunk| self.touch(&chunk));
+            }
+            if entity.staged.is_some() && self.keys.lists.decoded.is_none() {
                 let [start, end] = [0, 1].map(|byte| Bytes::from([&entity.owner, &[byte][..]].concat()));
                 self.touch_range(&KeyRun { start, end }, usize::MAX);
             }
@@ -159,10 +162,8 @@ impl State {
                 prepared
                     .flat_map(|part| part.acts())
                     .for_each(|act| self.touch_prepared(act));
-                for lease in self.intents.ending.keys() {
-                    self.allow_lease(*lease);
-                    self.touch_lease(*lease);
-                }
+                self.leases_ended_by(operation)
+                    .for_each(|lease| self.touch_lease(lease));
             }
             Operation::OpenSession(_)
             | Operation::Compact(_)
@@ -198,6 +199,7 @@ impl State {
                 }
             }
             Act::DeleteRange(range) if self.is_in_entity(range) => self.touch_range(&act.keys(), usize::MAX),
+            Act::Scan(_) if self.keys.lists.scans.is_some() => {}
             Act::Scan(scan) => self.touch_range(&act.keys(), self.scan_limit(scan)),
             Act::DeleteRange(_) => self.touch_range(&act.keys(), self.limits.transaction_pairs_max as usize),
         }

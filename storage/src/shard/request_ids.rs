@@ -8,6 +8,7 @@
 //! time of execution, so that a checkpoint appends at one place and deletes at another.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::{Buf, BufMut};
 
@@ -127,6 +128,18 @@ impl RequestIds {
             self.outcomes.remove(&key.id);
             self.changed.insert(key);
         }
+    }
+
+    /// Adds so many more ids to a copy that is to be written whole; false if it had all.
+    pub(crate) fn copy_into(&self, copy: &mut Self, ids_max: usize) -> bool {
+        let (after, before) = (
+            copy.by_age.last().copied().map_or(Unbounded, Excluded),
+            copy.count(),
+        );
+        for key in self.by_age.range((after, Unbounded)).take(ids_max) {
+            copy.insert(*key, self.outcomes[&key.id].0);
+        }
+        copy.count() > before
     }
 
     fn absorb(&mut self, other: &Self, to_own_clock: impl Fn(u64) -> u64) {

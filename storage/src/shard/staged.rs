@@ -8,6 +8,7 @@
 //! Must hold: scans and watches skip hidden keys, and a commit unpacks all of its keys or has no effect.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -39,8 +40,22 @@ pub struct StagedKeys {
 
 /// The writes that replace the chunks. All of them have been checked.
 pub(super) struct Unpacked {
-    puts: BTreeMap<Bytes, Put>,
+    puts: Arc<Vec<Put>>,
     chunks: Vec<Bytes>,
+}
+
+/// The checked puts in key order, or the outcome of a commit that names their chunks.
+pub(crate) type Decoded = Result<Arc<Vec<Put>>, OutcomeKind>;
+
+/// The outcome if the entity's keys are locked, or a chunk has expired or is none.
+pub(super) const CONFLICT: OutcomeKind = OutcomeKind::Step(StepOutcome::Conflict { fence: 0 });
+
+/// Applies the encoded actions in order to an empty entity.
+pub(super) struct Decoder {
+    prefix: Vec<u8>,
+    encoded: Bytes,
+    puts: BTreeMap<Bytes, Put>,
+    put_bytes: usize,
 }
 
 /// Whether scans and watches skip this key. Hosts refuse it unless it is a chunk's.
@@ -74,6 +89,53 @@ impl StagedKeys {
     }
 }
 
+impl Decoder {
+    pub(super) fn new(marker: &[u8], encoded: Vec<u8>) -> Self {
+        Self {
+            prefix: [marker, &[0]].concat(),
+            encoded: encoded.into(),
+            puts: BTreeMap::new(),
+            put_bytes: 0,
+        }
+    }
+
+    /// Applies the next action, and returns its size; `None` after the last.
+    pub(super) fn advance(&mut self) -> Result<Option<usize>, Refusal> {
+        if self.puts.len() > REVISION_KEYS_MAX {
+            return Err(Refusal::TooLarge);
+        }
+        let before = self.encoded.remaining();
+        if before == 0 {
+            return (self.put_bytes <= REVISION_BYTES_MAX)
+                .then_some(None)
+                .ok_or(Refusal::TooLarge);
+        }
+        let replaced = match Action::decode_length_delimited(&mut self.encoded).map(|action| action.act) {
+            Ok(Some(Act::Put(mut put))) if put.lease == 0 && put.add.is_none() && put.append.is_none() => {
+                put.key = self.stored_key(&put.key);
+                self.put_bytes += put.encoded_len();
+                self.puts.insert(put.key.clone(), put)
+            }
+            Ok(Some(Act::Delete(delete))) => {
+                let key = self.stored_key(&delete.key);
+                self.puts.remove(&key)
+            }
+            _ => return Err(Refusal::Invalid),
+        };
+        self.put_bytes -= replaced.map_or(0, |put| put.encoded_len());
+        Ok(Some(before - self.encoded.remaining()))
+    }
+
+    /// What is left, in key order.
+    pub(super) fn into_puts(self) -> Vec<Put> {
+        self.puts.into_values().collect()
+    }
+
+    fn stored_key(&self, key: &[u8]) -> Bytes {
+        [&self.prefix[..], key].concat().into()
+    }
+}
+
 impl State {
     /// Decodes and checks the keys of the entity whose `marker` a commit's `part` puts. The error is the commit's outcome.
     pub(super) fn unpack(
@@ -96,18 +158,20 @@ impl State {
         }
         let chunks = Vec::from_iter(staged.keys());
         let is_free = self.range.covers(&keys.start, keys.limit()) && !self.blocks_writes(&keys);
-        let encoded = is_free.then(|| self.join(&chunks, &staged.tail, stored));
-        let conflict = OutcomeKind::Step(StepOutcome::Conflict { fence: 0 });
-        let puts = self.last_puts(&keys.start, encoded.flatten().ok_or(conflict)?);
-        Ok(Unpacked {
-            puts: puts.map_err(OutcomeKind::Refused)?,
-            chunks,
-        })
+        let puts = match &self.keys.lists.decoded {
+            _ if !is_free => return Err(CONFLICT),
+            Some(decoded) => decoded.clone()?,
+            None => {
+                let encoded = self.join(&chunks, &staged.tail, stored).ok_or(CONFLICT)?;
+                Arc::new(self.last_puts(marker, encoded).map_err(OutcomeKind::Refused)?)
+            }
+        };
+        Ok(Unpacked { puts, chunks })
     }
 
     /// Call it directly after the commit, whose revision it shares.
     pub(super) fn write_unpacked(&mut self, Unpacked { puts, chunks }: Unpacked) {
-        for put in puts.values() {
+        for put in puts.iter() {
             self.put_at(self.revision, put);
         }
         for key in chunks {
@@ -116,41 +180,29 @@ impl State {
     }
 
     /// `None` if a chunk has expired, or is none.
-    fn join(&self, chunks: &[Bytes], tail: &[u8], stored: &StoredValues) -> Option<Bytes> {
+    fn join(&self, chunks: &[Bytes], tail: &[u8], stored: &StoredValues) -> Option<Vec<u8>> {
         let values = chunks.iter().map(|key| {
             let value = self.value(key, stored)?;
             (value.len() <= CHUNK_BYTES_MAX).then_some(&value[..])
         });
         let values: Option<Vec<&[u8]>> = values.chain([Some(tail)]).collect();
-        Some(values?.concat().into())
+        Some(values?.concat())
     }
 
-    /// What is left when the actions are applied in order to an empty entity.
-    fn last_puts(&self, prefix: &[u8], mut encoded: Bytes) -> Result<BTreeMap<Bytes, Put>, Refusal> {
-        let stored_key = |key: &[u8]| Bytes::from([prefix, key].concat());
-        let mut puts = BTreeMap::new();
-        while encoded.has_remaining() && puts.len() <= REVISION_KEYS_MAX {
-            match Action::decode_length_delimited(&mut encoded).map(|action| action.act) {
-                Ok(Some(Act::Put(mut put)))
-                    if put.lease == 0 && put.add.is_none() && put.append.is_none() =>
-                {
-                    put.key = stored_key(&put.key);
-                    puts.insert(put.key.clone(), put)
-                }
-                Ok(Some(Act::Delete(delete))) => puts.remove(&stored_key(&delete.key)),
-                _ => return Err(Refusal::Invalid),
-            };
-        }
-        let bytes: usize = puts.values().map(Message::encoded_len).sum();
-        if puts.len() > REVISION_KEYS_MAX || bytes > REVISION_BYTES_MAX {
-            return Err(Refusal::TooLarge);
-        }
-        for (key, put) in &puts {
-            self.check_pair(key, Some(&put.value))?;
-            if is_hidden(key) || put.ttl_ms > super::ttl::TTL_MS_MAX {
+    fn last_puts(&self, marker: &[u8], encoded: Vec<u8>) -> Result<Vec<Put>, Refusal> {
+        let mut decoder = Decoder::new(marker, encoded);
+        while decoder.advance()?.is_some() {}
+        let puts = decoder.into_puts();
+        self.check_staged(&puts).map(|()| puts)
+    }
+
+    pub(super) fn check_staged(&self, puts: &[Put]) -> Result<(), Refusal> {
+        for put in puts {
+            self.check_pair(&put.key, Some(&put.value))?;
+            if is_hidden(&put.key) || put.ttl_ms > super::ttl::TTL_MS_MAX {
                 return Err(Refusal::Invalid);
             }
         }
-        Ok(puts)
+        Ok(())
     }
 }

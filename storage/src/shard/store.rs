@@ -39,6 +39,7 @@ use super::mvcc::rows::RowTable;
 use super::mvcc::sweep::SweepLimits;
 use super::mvcc::values::StoredValues;
 use super::record::IdentityBody;
+use super::reshard::division::Division;
 use super::reshard::intake::Intake;
 use super::reshard::merge::{Dowry, MergeStep};
 use super::reshard::split::Heir;
@@ -244,6 +245,8 @@ pub(crate) struct Inner {
     pub(crate) importing: bool,
     /// A sliced entry has begun, and the state is that of no position in the log.
     pub(super) is_amid_entry: bool,
+    /// That entry is a split. Nothing is swept meanwhile.
+    pub(super) is_dividing: bool,
     /// What is held for replicas that do not exist yet.
     pub(crate) heirs: Vec<Arc<Heir>>,
     /// What the next entry absorbs.
@@ -470,7 +473,7 @@ impl ShardStore {
         if let Some(split) = &batch.split
             && outcomes.iter().any(|outcome| outcome.kind == OutcomeKind::Split)
         {
-            inner.split(split, self.shared.owner.replica_id);
+            inner.split(split, &mut Division::of(split), self.shared.owner.replica_id);
         }
         if matches!(batch.merge, Some(MergeStep::Absorb(_)))
             && outcomes
@@ -645,6 +648,7 @@ impl Inner {
             activity: Activity::Idle,
             importing: false,
             is_amid_entry: false,
+            is_dividing: false,
             heirs: Vec::new(),
             dowry: None,
             staged: None,

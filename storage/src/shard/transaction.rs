@@ -25,6 +25,7 @@ use super::mvcc::key::Key;
 use super::mvcc::listed::Target;
 use super::mvcc::values::StoredValues;
 use super::results::Results;
+use super::sliced::DeferredScans;
 use super::staged::is_hidden;
 use crate::seeded_bug;
 
@@ -230,6 +231,13 @@ impl State {
                 acted: None,
             };
         }
+        if let Some(deferred) = &mut self.keys.lists.scans {
+            *deferred = DeferredScans {
+                acts: acts.clone().cloned().collect(),
+                before: revision - 1,
+                bytes: scan_bytes,
+            };
+        }
         let acted = acts.map(|act| self.act(act, revision, &mut scan_bytes));
         let acted = Some(acted.collect());
         OutcomeKind::Transacted { succeeded, acted }
@@ -278,7 +286,9 @@ impl State {
 
     fn delete_range(&mut self, range: &DeleteRange, revision: u64) -> Acted {
         let is_in_entity = self.is_in_entity(range);
-        let is_full = is_in_entity && self.fresh.has_more_than(SHARED_REVISION_KEYS_MAX, revision);
+        // Staged keys follow their commit's own writes, also if they were recorded ahead.
+        let rows_max = SHARED_REVISION_KEYS_MAX + self.keys.lists.arrived;
+        let is_full = is_in_entity && self.fresh.has_more_than(rows_max, revision);
         let first = revision + u64::from(is_full);
         if let Some(list) = self.keys.lists.take(&range.target()) {
             let keys = list.visible();
@@ -335,6 +345,9 @@ impl State {
         let limit = self.scan_limit(scan);
         let end = bounds::end(&scan.end);
         let mut pairs = Vec::new();
+        if self.keys.lists.scans.is_some() {
+            return Acted::Scanned { pairs, next: None };
+        }
         let keys = self.keys.live_range(&scan.start, end);
         for (key, head) in keys.filter(|(key, _)| !is_hidden(key)) {
             let left = bytes.checked_sub(key.len() as u64 + u64::from(head.value_len));
@@ -350,8 +363,6 @@ impl State {
 
     pub(super) fn scan_limit(&self, scan: &Scan) -> usize {
         let most = self.limits.transaction_pairs_max;
-        // The limit is replicated, so it does not shrink with the slices of a host.
-        crate::slice::guard::allow(number(most));
         let limit = match u64::from(scan.limit) {
             0 => most,
             limit => limit.min(most),

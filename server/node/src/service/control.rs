@@ -9,14 +9,15 @@ use godwit_control::proto::change_members_order::Change;
 use godwit_control::proto::control_server::{Control, ControlServer};
 use godwit_control::proto::{
     AccessTotal, AccessTotalsReply, AccessTotalsRequest, ChangeMembersOrder, ClaimReply, ClaimRequest,
-    CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DeletionNotice, DeletionVerdict, DestroyReplicaOrder, EraReply, EraRequest,
-    EraseOrder, EraseProgress, FenceReplicaOrder, GroupView, IdentifyReply, IdentifyRequest,
-    InitializeGroupOrder, InventoryReply, InventoryRequest, ListWindowsReply, ListWindowsRequest, MapUpdate,
-    MiddleKeyReply, MiddleKeyRequest, MoverAck, MoverNotice, ObserveReply, ObserveRequest, Order, OrderReply,
-    Progress, ProposeReply, ProposeRequest, ReopenReplicaOrder, SampledVisitsReply, SampledVisitsRequest,
-    ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice, SpaceNoticeReply, SplitShardOrder,
-    StageMergeOrder, StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply, TakeWindowRequest,
-    TransferHomeOrder, VersionReply, VersionRequest, Voters, WatchMapRequest,
+    CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DeletionNotice, DeletionVerdict,
+    DestroyReplicaOrder, EraReply, EraRequest, EraseOrder, EraseProgress, FenceReplicaOrder, GroupView,
+    IdentifyReply, IdentifyRequest, InitializeGroupOrder, InventoryReply, InventoryRequest, ListWindowsReply,
+    ListWindowsRequest, MapUpdate, MiddleKeyReply, MiddleKeyRequest, MoverAck, MoverNotice, ObserveReply,
+    ObserveRequest, Order, OrderReply, Progress, ProposeReply, ProposeRequest, ReopenReplicaOrder,
+    SampledVisitsReply, SampledVisitsRequest, ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice,
+    SpaceNoticeReply, SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply, StepMergeOrder,
+    TakeWindowReply, TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest, Voters,
+    WatchMapRequest,
 };
 use placement::{ClusterVersion, Era, HostId, KeyRange, Predecessor, ReplicaId, ShardId, WindowId};
 use raft::{ChangeError, ConfStamp, Group, MemberChange, SnapshotProgress};
@@ -588,11 +589,16 @@ impl Control for ControlService {
         Ok(Response::new(SpaceNoticeReply {}))
     }
 
-    async fn reserve_deletion(&self, request: Request<DeletionNotice>) -> Result<Response<DeletionVerdict>, Status> {
+    async fn reserve_deletion(
+        &self,
+        request: Request<DeletionNotice>,
+    ) -> Result<Response<DeletionVerdict>, Status> {
         let notice = request.into_inner();
         self.check_cluster(&notice.cluster_id)?;
         self.check_host(notice.to_host)?;
-        Ok(Response::new(super::data::deletions::reserve_for_home(&self.host, notice)))
+        Ok(Response::new(super::data::deletions::reserve_for_home(
+            &self.host, notice,
+        )))
     }
 
     async fn erase(&self, request: Request<EraseOrder>) -> Result<Response<EraseProgress>, Status> {

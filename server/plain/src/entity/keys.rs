@@ -101,7 +101,8 @@ pub(crate) async fn scan(call: Call, request: EntityScanRequest) -> Result<Entit
     if request.count_only {
         return read_page(&call, &request).await;
     }
-    call.read_values(page_values(request.limit), || read_page(&call, &request)).await
+    call.read_values(page_values(request.limit), || read_page(&call, &request))
+        .await
 }
 
 async fn read_page(call: &Call, request: &EntityScanRequest) -> Result<EntityScanResponse, CallError> {

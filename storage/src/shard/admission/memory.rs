@@ -116,7 +116,8 @@ impl ShardStore {
             }
             let unlimited = left.iter().filter(|(range, _)| inner.state.is_in_entity(range));
             let index = &inner.state.keys;
-            let mut keys = unlimited.flat_map(|(range, _)| index.heads(&range.start, bounds::end(&range.end)));
+            let mut keys =
+                unlimited.flat_map(|(range, _)| index.heads(&range.start, bounds::end(&range.end)));
             keys.nth(FEW_KEYS).is_some()
         };
         let is_counted = !left.is_empty() && must_count();

@@ -1,5 +1,7 @@
 //! What each step does to a shard's state, and how locks hold back other mutations.
 
+use std::borrow::Cow;
+
 use prost::Message;
 
 use super::read::Validity;
@@ -21,14 +23,8 @@ impl State {
         step: &Step,
         stored: &StoredValues,
     ) -> Result<OutcomeKind, Refusal> {
-        let (id, kind) = (&step.id, step.kind.as_ref().ok_or(Refusal::Invalid)?);
-        if !self.range.contains(&step.key) {
-            return Err(Refusal::OutOfRange);
-        }
-        Ok(match kind {
-            StepKind::Commit(_) | StepKind::Decide(()) | StepKind::Forget(()) if step.key != id.anchor => {
-                return Err(Refusal::Invalid);
-            }
+        let id = &step.id;
+        Ok(match self.check_step(step)? {
             StepKind::Prepare(part) => self.prepare(id, part, stored)?,
             StepKind::Commit(commit) => self.commit(id, commit, stored)?,
             StepKind::Cancel(()) => self.conflict(),
@@ -39,7 +35,6 @@ impl State {
                     self.revision
                 });
                 for (lease, renewals) in std::mem::take(&mut self.intents.ending) {
-                    self.allow_lease(lease);
                     self.expire_lease(lease, renewals);
                 }
                 // The end of a lease takes a revision of its own.
@@ -61,6 +56,26 @@ impl State {
                 OutcomeKind::Step(StepOutcome::Done)
             }
         })
+    }
+
+    fn check_step<'a>(&self, step: &'a Step) -> Result<&'a StepKind, Refusal> {
+        match step.kind.as_ref().ok_or(Refusal::Invalid)? {
+            _ if !self.range.contains(&step.key) => Err(Refusal::OutOfRange),
+            StepKind::Commit(_) | StepKind::Decide(()) | StepKind::Forget(())
+                if step.key != step.id.anchor =>
+            {
+                Err(Refusal::Invalid)
+            }
+            kind => Ok(kind),
+        }
+    }
+
+    /// Whether the step is a commit that will write its part.
+    pub(in crate::shard) fn will_commit(&self, step: &Step, stored: &StoredValues) -> bool {
+        let Ok(StepKind::Commit(commit)) = self.check_step(step) else {
+            return false;
+        };
+        matches!(self.check_commit(&step.id, commit, stored), Ok(Some(_)))
     }
 
     /// Whether a lock is in the way of the operation.
@@ -97,18 +112,23 @@ impl State {
         false
     }
 
-    pub(super) fn is_lease_locked(&self, lease: u64) -> bool {
+    /// Goes through the lease's keys or the locks, whichever are fewer. Native shards limit a lease's keys.
+    pub(in crate::shard) fn is_lease_locked(&self, lease: u64) -> bool {
         // Seeded bug B59: a lease ends through a lock.
         let locks = self.intents.locks().filter(|_| !seeded_bug::is_on("B59"));
         locks.is_some_and(|locks| {
-            self.allow_lease(lease);
-            locks.name_lease(lease) || self.attached(lease).any(|key| locks.block_write(&key))
+            let keys = self.leases.key_count(lease) as usize;
+            if locks.name_lease(lease) {
+                true
+            } else if locks.count() < keys {
+                locks
+                    .spans()
+                    .any(|span| self.leases.holds_any(lease, &span.start, &span.end))
+            } else {
+                crate::slice::guard::allow(keys);
+                self.attached(lease).any(|key| locks.block_write(&key))
+            }
         })
-    }
-
-    /// A lease that meets locks is passed in one step. Only native shards have locks, and they limit a lease's keys.
-    pub(in crate::shard) fn allow_lease(&self, lease: u64) {
-        crate::slice::guard::allow(self.leases.key_count(lease) as usize);
     }
 
     fn prepare(&mut self, id: &TxnId, part: &Part, stored: &StoredValues) -> Result<OutcomeKind, Refusal> {
@@ -133,15 +153,26 @@ impl State {
         })
     }
 
-    fn commit(&mut self, id: &TxnId, commit: &Commit, stored: &StoredValues) -> Result<OutcomeKind, Refusal> {
+    /// The writes of a commit; `None` if it conflicts. Nothing else may keep it from being applied.
+    fn check_commit<'a>(
+        &self,
+        id: &TxnId,
+        commit: &'a Commit,
+        stored: &StoredValues,
+    ) -> Result<Option<Cow<'a, [Action]>>, Refusal> {
         if !self.accepts(id, &commit.part)? {
-            return Ok(self.conflict());
+            return Ok(None);
         }
         let writes = self.with_sums(&commit.part.writes, stored)?;
+        let may_record = || self.intents.fences.admit(id) && !self.intents.is_full_for(id, self.rules);
+        Ok((commit.others.is_empty() || may_record()).then_some(writes))
+    }
+
+    fn commit(&mut self, id: &TxnId, commit: &Commit, stored: &StoredValues) -> Result<OutcomeKind, Refusal> {
+        let Some(writes) = self.check_commit(id, commit, stored)? else {
+            return Ok(self.conflict());
+        };
         if !commit.others.is_empty() {
-            if !self.intents.fences.admit(id) || self.intents.is_full_for(id, self.rules) {
-                return Ok(self.conflict());
-            }
             self.intents
                 .add_record(copied(id), commit.others.iter().map(copied).collect());
         }

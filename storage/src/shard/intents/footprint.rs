@@ -81,7 +81,7 @@ impl KeyRun {
 }
 
 impl Act {
-    pub(super) fn is_append(&self) -> bool {
+    pub(in crate::shard) fn is_append(&self) -> bool {
         matches!(self, Act::Put(put) if put.append.is_some())
     }
 

@@ -86,6 +86,22 @@ impl Locks {
         self.block_read(span) || self.is_read(span) && !seeded_bug::is_on("B51")
     }
 
+    /// The number of [`Self::spans`].
+    pub(super) fn count(&self) -> usize {
+        self.written.len() + self.read_keys.len() + self.range_count()
+    }
+
+    /// All keys whose writes are blocked.
+    pub(super) fn spans(&self) -> impl Iterator<Item = KeyRun> {
+        let ranges = self
+            .written
+            .values()
+            .chain(self.read_ranges.keys())
+            .chain(self.appended.keys())
+            .cloned();
+        ranges.chain(self.read_keys.keys().map(|key| KeyRun::single(key)))
+    }
+
     pub(super) fn name_lease(&self, lease: u64) -> bool {
         self.leases.contains_key(&lease)
     }

@@ -6,10 +6,12 @@
 use bytes::Bytes;
 use godwit_etcdpb::command::Write;
 use godwit_etcdpb::request_op::Request;
-use godwit_etcdpb::{Command, Entry, KeyValue, LeaseGrantRequest, Load, RequestOp};
+use godwit_etcdpb::{Command, Entry, LeaseGrantRequest, RequestOp};
 use prost::Message;
 
+use super::load::Loading;
 use super::plan::{Plan, locate_compared, plan};
+use super::replay::Replaying;
 use super::select::{Budget, Selected, select_range};
 use super::{Error, Interval, OPERATIONS_MAX, Selection, leaves, validate};
 use crate::shard::machine::{State, apply_batch};
@@ -25,8 +27,6 @@ use crate::shard::{ApplyError, Batch, DecodeError, Position, ReadError, Rules, S
 /// The longest TTL of a lease, in seconds.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 const LEASE_TTL_MIN: i64 = 2;
-/// Leaves room to count on.
-const LOADED_REVISION_MAX: i64 = 1 << 60;
 
 /// The outcome of one command.
 pub struct Applied {
@@ -49,6 +49,12 @@ pub enum Effect {
     },
     /// A compaction, revocation or load.
     Done,
+}
+
+/// A command that brings many items from another store. It checks all of them before it applies the first.
+pub(super) trait Import {
+    /// Checks or applies the next item, and returns the bytes that it has copied; `None` after the last.
+    fn advance(&mut self, state: &mut State) -> Result<Option<usize>, Error>;
 }
 
 /// A log payload of encoded [`Command`]s. `stamped_ms` is the leader's time.
@@ -185,9 +191,15 @@ impl ShardStore {
             Write::Grant(grant) => self.shared.write().state.grant(grant),
             Write::Renew(renew) => Ok(self.shared.write().state.renew(renew.id)),
             Write::Revoke(revoke) => self.shared.write().state.revoke(revoke.id),
-            Write::Load(load) => self.shared.write().state.load(load),
-            Write::Replay(replay) => self.shared.write().state.replay(replay),
+            Write::Load(load) => self.import(Loading::new(load)),
+            Write::Replay(replay) => self.import(Replaying::new(replay)),
         }
+    }
+
+    fn import(&self, mut command: impl Import) -> Result<Effect, Error> {
+        let state = &mut self.shared.write().state;
+        while command.advance(state)?.is_some() {}
+        Ok(Effect::Done)
     }
 
     pub(super) fn check_op(&self, op: &RequestOp) -> Result<(), Error> {
@@ -322,7 +334,7 @@ impl State {
     }
 
     /// Adds a version, and returns the revision of the live one that it replaces.
-    fn insert(&mut self, revision: u64, key: &[u8], mut row: Row) -> Option<u64> {
+    pub(super) fn insert(&mut self, revision: u64, key: &[u8], mut row: Row) -> Option<u64> {
         self.revision = self.revision.max(revision);
         let (key, before) = self.keys.succeed(key, |before| {
             if let Some(before) = before.filter(|before| before.is_live() && row.version > 0) {
@@ -386,62 +398,8 @@ impl State {
             .then_some(Effect::Done)
             .ok_or(Error::LeaseNotFound)
     }
-
-    /// Loaded rows arrive out of revision order. That is sound because each is the only version of its key,
-    /// and lies at or below the floor, where nobody asks for events.
-    fn load(&mut self, load: Load) -> Result<Effect, Error> {
-        self.check_load(&load)?;
-        if self.revision == 1 && load.revision > 1 {
-            self.revision = load.revision.cast_unsigned();
-            self.compacted = self.revision;
-            self.retention.forget(self.revision);
-        }
-        for lease in load.leases {
-            self.leases.set(lease.id.cast_unsigned(), ttl_ms(lease.ttl));
-        }
-        for pair in load.pairs {
-            let row = Row {
-                create_revision: pair.create_revision.cast_unsigned(),
-                version: pair.version.cast_unsigned(),
-                value: pair.value,
-                lease: pair.lease.cast_unsigned(),
-                ordinal: 0,
-                expiry: None,
-            };
-            if self.keys.live(&pair.key).is_none() {
-                self.insert(pair.mod_revision.cast_unsigned(), &pair.key, row);
-            }
-        }
-        Ok(Effect::Done)
-    }
-
-    fn check_load(&self, load: &Load) -> Result<(), Error> {
-        let is_sound = |pair: &KeyValue| {
-            !pair.key.is_empty()
-                && pair.version > 0
-                && (2..=load.revision).contains(&pair.mod_revision)
-                && (pair.lease == 0 || self.has_lease(pair.lease))
-        };
-        if load.revision > LOADED_REVISION_MAX
-            || load.leases.iter().any(|lease| lease.id == 0)
-            || !load.pairs.iter().all(is_sound)
-        {
-            return Err(Error::Malformed);
-        }
-        let is_loading =
-            [self.revision, self.compacted, self.retention.floor()] == [load.revision.cast_unsigned(); 3];
-        if !(load.pairs.is_empty() || self.revision == 1 || is_loading) {
-            return Err(Error::NotLoadable);
-        }
-        self.check_room_for_leases(
-            load.leases
-                .iter()
-                .filter(|lease| !self.has_lease(lease.id))
-                .count(),
-        )
-    }
 }
 
-fn ttl_ms(seconds: i64) -> u64 {
+pub(super) fn ttl_ms(seconds: i64) -> u64 {
     seconds.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX).cast_unsigned() * 1_000
 }

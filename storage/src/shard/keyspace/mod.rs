@@ -18,6 +18,7 @@ mod history;
 mod image;
 mod interval;
 mod leases;
+mod load;
 mod plan;
 mod read;
 mod replay;

@@ -3,57 +3,104 @@
 //! A revision that the keyspace has already is skipped, so a command can be sent again. No revision spans two
 //! commands: watches, snapshots and scrubs rely on a checkpoint holding all rows of its revision.
 
+use std::collections::BTreeSet;
+
 use godwit_etcdpb::{KeyValue, Replay};
 
-use super::{Effect, Error, LEASE_TTL_MAX};
+use super::apply::Import;
+use super::{Error, LEASE_TTL_MAX};
 use crate::shard::Rules;
 use crate::shard::machine::State;
 use crate::shard::mvcc::fresh::{FreshRow, unpinned};
 use crate::shard::mvcc::index::Head;
 use crate::shard::record::Row;
 
-impl State {
-    pub(super) fn replay(&mut self, mut replay: Replay) -> Result<Effect, Error> {
-        let is_new = |pair: &KeyValue| pair.mod_revision > self.revision.cast_signed();
-        replay
-            .changes
-            .retain(|change| change.pair.as_ref().is_none_or(is_new));
-        self.check_replay(&replay)?;
-        for change in replay.changes {
-            self.replay_change(change.pair.unwrap_or_default(), change.ordinal);
+pub(super) struct Replaying {
+    replay: Replay,
+    checked: usize,
+    /// The items are the changes, and then the ended leases.
+    applied: usize,
+    /// The keyspace's revision before the command, once its changes are checked.
+    before: Option<i64>,
+    /// The revision of the last change that was checked.
+    reached: u64,
+    new_leases: BTreeSet<i64>,
+}
+
+impl Replaying {
+    pub(super) fn new(replay: Replay) -> Self {
+        Self {
+            replay,
+            checked: 0,
+            applied: 0,
+            before: None,
+            reached: 0,
+            new_leases: BTreeSet::new(),
         }
-        for id in replay.ended_leases.into_iter().map(i64::cast_unsigned) {
-            // Deleting its keys would make a revision that the source does not have.
-            if self.leases.key_count(id) == 0 {
-                self.end_lease(id, None);
-            }
-        }
-        Ok(Effect::Done)
     }
 
-    fn check_replay(&self, replay: &Replay) -> Result<(), Error> {
-        if self.rules < Rules::V6 {
+    fn check_next(&mut self, state: &State) -> Result<(), Error> {
+        if state.rules < Rules::V6 {
             return Err(Error::Malformed);
         }
-        let (mut reached, mut leases) = (self.revision, std::collections::BTreeSet::new());
-        for change in &replay.changes {
-            let pair = change.pair.as_ref().ok_or(Error::Malformed)?;
-            let revision = pair.mod_revision.cast_unsigned();
-            if pair.key.is_empty() || pair.version < 0 || !(reached..=reached + 1).contains(&revision) {
-                return Err(Error::Malformed);
-            }
-            reached = revision;
-            leases.extend(Some(pair.lease).filter(|id| *id != 0 && !self.has_lease(*id)));
+        let Some(change) = self.replay.changes.get(self.checked) else {
+            self.before = Some(state.revision.cast_signed());
+            return state.check_room_for_leases(self.new_leases.len());
+        };
+        self.checked += 1;
+        let pair = change.pair.as_ref().ok_or(Error::Malformed)?;
+        if pair.mod_revision <= state.revision.cast_signed() {
+            return Ok(());
         }
-        self.check_room_for_leases(leases.len())
+        let (reached, revision) = (
+            self.reached.max(state.revision),
+            pair.mod_revision.cast_unsigned(),
+        );
+        if pair.key.is_empty() || pair.version < 0 || !(reached..=reached + 1).contains(&revision) {
+            return Err(Error::Malformed);
+        }
+        self.reached = revision;
+        self.new_leases
+            .extend(Some(pair.lease).filter(|id| *id != 0 && !state.has_lease(*id)));
+        Ok(())
     }
+}
 
+impl Import for Replaying {
+    /// A revision is published when the next one begins, or after the last change.
+    fn advance(&mut self, state: &mut State) -> Result<Option<usize>, Error> {
+        let Some(before) = self.before else {
+            return self.check_next(state).map(|()| Some(0));
+        };
+        let at = self.applied;
+        self.applied += 1;
+        if let Some(change) = self.replay.changes.get_mut(at) {
+            let Some(pair) = change.pair.take().filter(|pair| pair.mod_revision > before) else {
+                return Ok(Some(0));
+            };
+            let bytes = pair.key.len() + pair.value.len();
+            state.revision = pair.mod_revision.cast_unsigned() - 1;
+            state.replay_change(pair, change.ordinal);
+            return Ok(Some(bytes));
+        }
+        state.revision = state.revision.max(self.reached);
+        let Some(id) = self.replay.ended_leases.get(at - self.replay.changes.len()) else {
+            return Ok(None);
+        };
+        // Deleting its keys would make a revision that the source does not have.
+        if state.leases.key_count(id.cast_unsigned()) == 0 {
+            state.end_lease(id.cast_unsigned(), None);
+        }
+        Ok(Some(0))
+    }
+}
+
+impl State {
     fn replay_change(&mut self, pair: KeyValue, ordinal: u32) {
         let revision = pair.mod_revision.cast_unsigned();
         if self.keys.has(&pair.key, revision) {
             return;
         }
-        self.revision = revision;
         let row = match pair.version {
             0 if self.keys.live(&pair.key).is_none() => return,
             0 => Row {

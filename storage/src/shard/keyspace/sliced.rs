@@ -10,10 +10,12 @@ use godwit_etcdpb::command::Write;
 use godwit_etcdpb::compare::CompareTarget;
 use godwit_etcdpb::range_request::{SortOrder, SortTarget};
 use godwit_etcdpb::request_op::Request;
-use godwit_etcdpb::{Command, Compare, RangeRequest, RequestOp, TxnRequest};
+use godwit_etcdpb::{Command, Compare, KeyValue, RangeRequest, RequestOp, TxnRequest};
 
-use super::apply::{Decoded, Writer};
+use super::apply::{Decoded, Import, Writer};
+use super::load::Loading;
 use super::plan::{Plan, plan};
+use super::replay::Replaying;
 use super::select::{Budget, Selected, versions_needed};
 use super::{Applied, Effect, Error, Interval, Selection};
 use crate::shard::command::KeyRun;
@@ -22,9 +24,9 @@ use crate::shard::mvcc::read::Located;
 use crate::shard::sliced::{Pace, SlicedEntry, short_keys_max, stride};
 use crate::shard::store::Inner;
 use crate::shard::{ApplyError, Position, ScanOrder, ShardStore};
-use crate::slice::keys_max;
+use crate::slice::{BYTES_MAX, keys_max};
 
-/// A compared value counts as one more key for each so many bytes.
+/// A compared or imported value counts as one more key for each so many bytes.
 const COMPARED_BYTES_PER_KEY: usize = 1 << 10;
 
 /// What is still to be selected for a range, or for the previous values of a deletion.
@@ -95,6 +97,11 @@ impl ShardStore {
                         }
                     }
                 }),
+                Some(Write::Load(it)) => walked += imported(it.leases.len(), it.pairs.iter()),
+                Some(Write::Replay(it)) => {
+                    let pairs = it.changes.iter().flat_map(|change| &change.pair);
+                    walked += imported(it.ended_leases.len(), pairs);
+                }
                 _ => {}
             }
         }
@@ -140,8 +147,29 @@ impl ShardStore {
                 self.end_lease_in_slices(pace, id.cast_unsigned(), move |state| state.revoke(id))
                     .await?
             }
+            Write::Load(load) => self.import_in_slices(pace, Loading::new(load)).await,
+            Write::Replay(replay) => self.import_in_slices(pace, Replaying::new(replay)).await,
             other => self.apply_write(other, budget),
         }
+    }
+
+    async fn import_in_slices(&self, pace: &Pace, mut command: impl Import + Send) -> Result<Effect, Error> {
+        while let Some((items, bytes)) = self.import_stride(&mut command)? {
+            pace.count(items, bytes).await;
+        }
+        Ok(Effect::Done)
+    }
+
+    /// Returns its items and their bytes; `None` if it was the last.
+    fn import_stride(&self, command: &mut impl Import) -> Result<Option<(usize, usize)>, Error> {
+        let (mut inner, mut items, mut bytes) = (self.shared.write(), 0, 0);
+        while items < stride() && bytes < BYTES_MAX / 16 {
+            let Some(copied) = command.advance(&mut inner.state)? else {
+                return Ok(None);
+            };
+            (items, bytes) = (items + 1, bytes + copied);
+        }
+        Ok(Some((items, bytes)))
     }
 
     async fn execute_in_slices(
@@ -302,6 +330,12 @@ impl Wanted {
         let at = self.past.unwrap_or(self.revision - u64::from(!is_seen));
         inner.state.keys.live_at(key, at)
     }
+}
+
+/// What a load or a replay counts as, up to where it is long.
+fn imported<'a>(leases: usize, pairs: impl Iterator<Item = &'a KeyValue>) -> usize {
+    let keys = pairs.map(|pair| 1 + (pair.key.len() + pair.value.len()) / COMPARED_BYTES_PER_KEY);
+    leases.min(keys_max()) + keys.take(short_keys_max() + 1).sum::<usize>()
 }
 
 /// Calls `visit` with the key and range end of each comparison and operation, and with whether it compares values.

@@ -55,6 +55,16 @@ impl Dead {
         Some(swept)
     }
 
+    /// Takes out one for a split, which then replaces the whole. It still counts until then.
+    pub(in crate::shard) fn pop_for_split(&mut self) -> Option<Dying> {
+        let mut stretch = self.stretches.first_entry()?;
+        let dead = stretch.get_mut().pop_front();
+        if stretch.get().is_empty() {
+            stretch.remove();
+        }
+        dead
+    }
+
     /// Takes out all.
     pub(in crate::shard) fn take(&mut self) -> impl Iterator<Item = Dying> + use<> {
         std::mem::take(self).stretches.into_values().flatten()

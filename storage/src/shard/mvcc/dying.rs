@@ -35,7 +35,10 @@ impl Dying {
 pub(in crate::shard) struct DyingQueue {
     /// None of them is empty.
     pieces: VecDeque<Piece>,
+    /// With that of `halves`.
     amount: Amount,
+    /// While a split divides it: what has left `pieces`, below its key and above. Nothing is pushed or popped meanwhile.
+    halves: Vec<DyingQueue>,
 }
 
 #[derive(Debug, Clone)]
@@ -161,12 +164,14 @@ impl DyingQueue {
     pub(in crate::shard) fn has_dead(&self, floor: u64) -> bool {
         let first = self.pieces.front().and_then(|piece| piece.versions.front());
         first.is_some_and(|dying| dying.died_at <= floor)
+            || self.halves.iter().any(|half| half.has_dead(floor))
     }
 
     /// How much [`DyingQueue::pop_dead`] would give.
     pub(in crate::shard) fn dead_at(&self, floor: u64) -> Amount {
         let dead = self.pieces.iter().map(|piece| piece.dead_at(floor));
-        dead.take_while(|amount| amount.rows > 0).sum()
+        let divided = self.halves.iter().map(|half| half.dead_at(floor));
+        dead.take_while(|amount| amount.rows > 0).chain(divided).sum()
     }
 
     pub(in crate::shard) fn amount(&self) -> Amount {
@@ -175,6 +180,13 @@ impl DyingQueue {
 
     /// The lowest `died_at` above `floor`.
     pub(in crate::shard) fn first_death_above(&self, floor: u64) -> Option<u64> {
+        let divided = self
+            .halves
+            .iter()
+            .filter_map(|half| half.first_death_above(floor));
+        if let Some(first) = divided.min() {
+            return Some(first);
+        }
         let piece = self.pieces.partition_point(|piece| piece.is_dead(floor));
         let versions = &self.pieces.get(piece)?.versions;
         let first = versions.get(versions.partition_point(|dying| dying.died_at <= floor))?;
@@ -189,6 +201,7 @@ impl DyingQueue {
         let versions = self.pieces.range(first..).flat_map(|piece| &piece.versions);
         let mut versions = versions.take_while(|it| it.died_at <= revision);
         versions.any(|it| it.died_at == revision && (it.has_deletion || it.revision == revision))
+            || self.halves.iter().any(|half| half.has_deletion_at(revision))
     }
 
     fn into_versions(self) -> impl Iterator<Item = Dying> {
@@ -198,17 +211,25 @@ impl DyingQueue {
             .flat_map(Queued::into_versions)
     }
 
+    /// Does the work of [`Self::split_off`] for one piece, and changes no answer. False if none was left.
+    pub(in crate::shard) fn divide(&mut self, key: &[u8]) -> bool {
+        let Some(piece) = self.pieces.pop_front() else {
+            return false;
+        };
+        self.halves.resize_with(2, Self::default);
+        for dying in piece.versions.into_iter().flat_map(Queued::into_versions) {
+            let half = usize::from(*dying.key >= *key);
+            self.halves[half].push(dying);
+        }
+        true
+    }
+
     /// Those of the keys from `key` on, which are taken out.
     pub(in crate::shard) fn split_off(&mut self, key: &[u8]) -> DyingQueue {
-        let (mut upper, mut lower) = (DyingQueue::default(), DyingQueue::default());
-        for dying in std::mem::take(self).into_versions() {
-            match *dying.key >= *key {
-                true => upper.push(dying),
-                false => lower.push(dying),
-            }
-        }
-        *self = lower;
-        upper
+        while self.divide(key) {}
+        let mut halves = std::mem::take(&mut self.halves).into_iter();
+        *self = halves.next().unwrap_or_default();
+        halves.next().unwrap_or_default()
     }
 
     /// Takes in those of another queue, each in its place.

@@ -107,6 +107,17 @@ pub(crate) struct FreshRows {
     bytes: u64,
 }
 
+/// Copies of the rows on both sides of a split's key, as far as [`FreshRows::divide`] has come.
+#[derive(Debug, Default)]
+pub(crate) struct DividedRows {
+    halves: [FreshRows; 2],
+    /// How many rows there were when it began.
+    count: u64,
+    /// The next of the rows that are in no list.
+    next: Option<(u64, Key)>,
+    lists: Vec<(u64, Deleted)>,
+}
+
 impl FreshRows {
     /// Adds a row. Its revision and key must not be here yet.
     pub(crate) fn insert(&mut self, revision: u64, row: FreshRow) {
@@ -211,21 +222,44 @@ impl FreshRows {
         Some(DELETED_KEY_BYTES)
     }
 
-    /// Takes out the rows of the keys from `key` on.
-    pub(crate) fn split_off(&mut self, key: &[u8]) -> FreshRows {
-        let (mut lower, mut upper) = (FreshRows::default(), FreshRows::default());
-        for (revision, row) in self.own_rows() {
-            let half = if *row.key < *key { &mut lower } else { &mut upper };
-            half.insert(revision, row.clone());
+    /// Prepares [`Self::split_divided`] for so many rows, or for one list. Returns their number, which is 0 at the end.
+    pub(crate) fn divide(&self, key: &[u8], divided: &mut DividedRows, rows_max: usize) -> usize {
+        // It begins again if a checkpoint has failed, and given its rows back.
+        if divided.count != self.count {
+            *divided = DividedRows {
+                halves: Default::default(),
+                count: self.count,
+                next: Some((0, Key::EMPTY)),
+                lists: Vec::from_iter(self.lists().map(|(at, list)| (at, list.clone()))),
+            };
         }
-        for (revision, deleted) in self.lists() {
+        if let Some((revision, deleted)) = divided.lists.pop() {
             let keys = deleted.starting_at(&[]).map(|held| held.key.clone());
             let (below, above): (Vec<Key>, Vec<Key>) = keys.partition(|own| **own < *key);
-            lower.insert_deleted(revision, below.into(), deleted.tombstone.ordinal);
-            upper.insert_deleted(revision, above.into(), deleted.tombstone.ordinal);
+            for (half, keys) in divided.halves.iter_mut().zip([below, above]) {
+                half.insert_deleted(revision, keys.into(), deleted.tombstone.ordinal);
+            }
+            return deleted.keys.len();
         }
-        *self = lower;
-        upper
+        let Some((revision, start)) = divided.next.take() else {
+            return 0;
+        };
+        let mut rest = self.first.range(revision..).flat_map(|(&at, first)| {
+            let start: &[u8] = if at == revision { &start } else { &[] };
+            self.own_of_revision(at, first.as_ref(), start)
+                .map(move |held| (at, held))
+        });
+        for (at, held) in rest.by_ref().take(rows_max) {
+            divided.halves[usize::from(**held.key >= *key)].insert(at, held.cloned());
+        }
+        divided.next = rest.next().map(|(at, held)| (at, held.key.clone()));
+        rows_max
+    }
+
+    /// Takes out the upper rows, once [`Self::divide`] has ended. The undivided ones are left in `divided`.
+    pub(crate) fn split_divided(&mut self, divided: &mut DividedRows) -> FreshRows {
+        std::mem::swap(self, &mut divided.halves[0]);
+        std::mem::take(&mut divided.halves[1])
     }
 
     /// Takes back rows that were to be written.
@@ -282,15 +316,24 @@ impl FreshRows {
         first: Option<&'a FreshRow>,
         key: &'a [u8],
     ) -> impl Iterator<Item = (u64, HeldRow<'a>)> {
+        let deleted = self.deleted.get(&revision).into_iter();
+        let deleted = deleted.flat_map(move |lists| lists.range::<[u8], _>(from(key)));
+        let deleted = deleted.flat_map(move |(_, list)| list.starting_at(key));
+        let own = self.own_of_revision(revision, first, key);
+        merge(own, deleted, |held: &HeldRow<'a>| held.key).map(move |held| (revision, held))
+    }
+
+    fn own_of_revision<'a>(
+        &'a self,
+        revision: u64,
+        first: Option<&'a FreshRow>,
+        key: &'a [u8],
+    ) -> impl Iterator<Item = HeldRow<'a>> {
         let first = first.filter(|first| *first.key >= *key).map(FreshRow::held);
         let further = self.further.get(&revision).into_iter();
         let further =
             further.flat_map(move |rows| rows.range::<[u8], _>(from(key)).map(|(_, row)| row.held()));
-        let deleted = self.deleted.get(&revision).into_iter();
-        let deleted = deleted.flat_map(move |lists| lists.range::<[u8], _>(from(key)));
-        let deleted = deleted.flat_map(move |(_, list)| list.starting_at(key));
-        let by_key = |held: &HeldRow<'a>| held.key;
-        merge(merge(first.into_iter(), further, by_key), deleted, by_key).map(move |held| (revision, held))
+        merge(first.into_iter(), further, |held: &HeldRow<'a>| held.key)
     }
 
     /// The rows that are in no list.
@@ -377,7 +420,13 @@ mod tests {
         assert!(rows.remove(2, b"e") && !rows.remove(2, b"e") && rows.get(2, b"e").is_none());
         let mut lower = FreshRows::default();
         lower.absorb(&rows);
-        let upper = lower.split_off(b"c");
+        let mut divided = DividedRows::default();
+        lower.divide(b"c", &mut divided, 1);
+        // The rows of a failed checkpoint may come back meanwhile.
+        lower.insert(1, row("z", 1));
+        while lower.divide(b"c", &mut divided, 1) > 0 {}
+        let upper = lower.split_divided(&mut divided);
+        assert_eq!((lower.count(), upper.count()), (2, 4));
         assert_eq!([names(&lower, ""), names(&upper, "")], ["ab", "cdf"]);
         assert!(
             ["d", "a", "b", "c", "f"]

@@ -87,6 +87,26 @@ pub(crate) struct KeyIndex {
     pub(crate) lists: Lists,
 }
 
+/// How far [`KeyIndex::divide`] has come.
+#[derive(Debug)]
+pub(crate) struct DividedIndex {
+    /// The first key that has yet to be counted.
+    next: Option<Key>,
+    /// The counts of the upper half, and its dead.
+    upper: KeyIndex,
+    lower_dead: Dead,
+}
+
+impl DividedIndex {
+    pub(crate) fn at(key: &[u8]) -> Self {
+        Self {
+            next: Some(Key::from(key)),
+            upper: KeyIndex::default(),
+            lower_dead: Dead::default(),
+        }
+    }
+}
+
 impl KeyIndex {
     /// The newest version of a key in memory, a deletion included.
     pub(crate) fn head(&self, key: &[u8]) -> Option<&Head> {
@@ -99,7 +119,7 @@ impl KeyIndex {
             Some(head) => head.is_live().then_some(*head),
             None => self.base.as_ref()?.get(key),
         };
-        head.filter(|_| !self.hides(key, u64::MAX))
+        head.filter(|head| head.mod_revision <= self.lists.published() && !self.hides(key, u64::MAX))
     }
 
     /// Makes each head the newest version of its key. They come in the order of their revisions, above every one recorded, and are
@@ -179,37 +199,47 @@ impl KeyIndex {
         versions.at(revision) == Some(revision)
     }
 
-    /// Takes out the keys from `key` on. Visits each of them.
-    pub(crate) fn split_off(&mut self, key: &[u8]) -> KeyIndex {
-        self.tombstones = TombstoneRuns::default();
-        let mut upper = KeyIndex {
-            keys: self.keys.split_off(key),
-            ..KeyIndex::default()
-        };
-        // A split is not sliced.
-        guard::allow(usize::MAX);
-        for (own, versions) in upper.keys.range(&[], None) {
-            upper.resident += resident(own);
-            upper.versions += 1 + versions.older().len() as u64;
-            let (bytes, print) = weight_of(own, versions.head());
-            upper.live_keys += u64::from(versions.head().is_live());
-            upper.live_bytes += bytes;
-            upper.print_sum = upper.print_sum.wrapping_add(print);
+    /// Prepares [`Self::split_divided`] for about so many keys or versions; false if nothing was left. Changes no answer.
+    /// Nothing may be recorded or swept from the first call until the split.
+    pub(crate) fn divide(&mut self, key: &[u8], divided: &mut DividedIndex, keys_max: usize) -> bool {
+        let upper = &mut divided.upper;
+        if let Some(start) = divided.next.take() {
+            let mut rest = self.keys.range(&start, None);
+            for (own, versions) in rest.by_ref().take(keys_max) {
+                upper.resident += resident(own);
+                upper.versions += 1 + versions.older().len() as u64;
+                upper.count(own, versions.head(), 1);
+            }
+            divided.next = rest.next().map(|(own, _)| own.clone());
+            return true;
         }
+        if self.dying.divide(key) {
+            return true;
+        }
+        for _ in 0..keys_max {
+            match self.dead.pop_for_split() {
+                None => return false,
+                Some(dead) if !self.has(&dead.key, dead.revision) => {}
+                Some(dead) if *dead.key >= *key => upper.dead.push(dead),
+                Some(dead) => divided.lower_dead.push(dead),
+            }
+        }
+        true
+    }
+
+    /// Takes out the keys from `key` on, once [`Self::divide`] has ended. Visits none of them.
+    pub(crate) fn split_divided(&mut self, key: &[u8], divided: &mut DividedIndex) -> KeyIndex {
+        self.tombstones = TombstoneRuns::default();
+        let mut upper = std::mem::take(&mut divided.upper);
+        upper.keys = self.keys.split_off(key);
         self.resident -= upper.resident;
         self.versions -= upper.versions;
         self.live_keys -= upper.live_keys;
         self.live_bytes -= upper.live_bytes;
         self.print_sum = self.print_sum.wrapping_sub(upper.print_sum);
         upper.dying = self.dying.split_off(key);
-        self.condemned = 0;
-        for dead in self.dead.take() {
-            let half = if *dead.key >= *key { &mut upper } else { &mut *self };
-            if half.has(&dead.key, dead.revision) {
-                half.condemned += 1;
-                half.dead.push(dead);
-            }
-        }
+        self.dead = std::mem::take(&mut divided.lower_dead);
+        (self.condemned, upper.condemned) = (self.dead.amount().rows, upper.dead.amount().rows);
         upper
     }
 
@@ -295,6 +325,9 @@ impl KeyIndex {
         revision: u64,
         reach: Option<&'a Reach<'a>>,
     ) -> impl Iterator<Item = (Key, u64, Option<Head>)> {
+        let revision = revision.min(self.lists.published());
+        // Like all keys that are newer than its revision, a scan passes those that arrive.
+        guard::allow(self.lists.arrived);
         let mut rest = self.scan_recorded(start, end, order, revision, reach);
         std::iter::from_fn(move || {
             loop {
@@ -612,6 +645,15 @@ mod tests {
     impl KeyIndex {
         fn record(&mut self, key: &[u8], head: Head) {
             self.succeed(key, |_| head);
+        }
+
+        fn split_off(&mut self, key: &[u8]) -> KeyIndex {
+            let (mut divided, stored) = (DividedIndex::at(key), self.stored());
+            let dead = self.dead_at(u64::MAX);
+            while self.divide(key, &mut divided, 2) {
+                assert_eq!((self.stored(), self.dead_at(u64::MAX)), (stored, dead));
+            }
+            self.split_divided(key, &mut divided)
         }
     }
 

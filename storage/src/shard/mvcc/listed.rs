@@ -22,7 +22,8 @@ use crate::shard::entity::fits_revision;
 use crate::shard::intents::ReadSpan;
 use crate::shard::machine::State;
 use crate::shard::record::Row;
-use crate::shard::staged::is_hidden;
+use crate::shard::sliced::DeferredScans;
+use crate::shard::staged::{Decoded, is_hidden};
 
 /// Whose keys a list has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +54,14 @@ pub(crate) struct Lists {
     pub(crate) prepared: Vec<KeyList>,
     /// The ranges that the next change validates, and whether each still holds.
     pub(crate) validated: Vec<(ReadSpan, bool)>,
+    /// The staged keys of the next change, except those that have arrived.
+    pub(crate) decoded: Option<Decoded>,
+    /// How many are recorded ahead of that change, at its revision.
+    pub(crate) arrived: usize,
+    /// Until that change, the last revision that anybody sees.
+    pub(crate) published: Option<u64>,
+    /// If present, the next change leaves its scans here.
+    pub(crate) scans: Option<DeferredScans>,
     /// Ascending in revision. None is empty.
     unrecorded: VecDeque<Unrecorded>,
     /// Versions that later changes have ended. They wait, since the queue of the dying ascends.
@@ -107,6 +116,11 @@ impl KeyList {
         self.count
     }
 
+    /// Whether its deletion takes at most one revision.
+    pub(crate) fn is_one_piece(&self) -> bool {
+        self.pieces.len() <= 1
+    }
+
     /// The count without the chunks of staged keys.
     pub(crate) fn visible(&self) -> u64 {
         self.count - self.hidden
@@ -114,6 +128,11 @@ impl KeyList {
 }
 
 impl Lists {
+    #[inline]
+    pub(super) fn published(&self) -> u64 {
+        self.published.unwrap_or(u64::MAX)
+    }
+
     pub(crate) fn get(&self, target: &Target) -> Option<&KeyList> {
         self.prepared.iter().find(|list| list.target == *target)
     }

@@ -156,7 +156,9 @@ impl ShardStore {
                 return Ok(None);
             }
             let oldest = inner.state.retention.floor_of(key);
-            let wanted = |revision: &u64| before.is_none_or(|before| *revision < before);
+            let wanted = |revision: &u64| {
+                *revision <= inner.state.revision && before.is_none_or(|before| *revision < before)
+            };
             let revisions = inner.state.keys.revisions_above(key, oldest);
             let wanted = revisions
                 .into_iter()

@@ -58,11 +58,21 @@ impl ShardStore {
         let (mut located, mut results) = (located.into_iter(), Results::FULL);
         for outcome in outcomes {
             if results.are_wanted() {
-                for (pair, located) in outcome.pairs_mut().into_iter().zip(&mut located) {
-                    pair.value = located.read(&self.shared)?.value;
-                }
+                self.read_answer(outcome, &mut located)?;
             }
             results.charge(outcome);
+        }
+        Ok(())
+    }
+
+    /// The same for one outcome.
+    pub(in crate::shard) fn read_answer(
+        &self,
+        outcome: &mut Outcome,
+        located: impl Iterator<Item = Located>,
+    ) -> Result<(), ReadError> {
+        for (pair, located) in outcome.pairs_mut().into_iter().zip(located) {
+            pair.value = located.read(&self.shared)?.value;
         }
         Ok(())
     }
@@ -115,7 +125,8 @@ fn versions_compared(state: &State, batch: &Batch) -> BTreeMap<(Key, u64), usize
     let mutations = batch.mutations.iter().flatten();
     let staged = mutations
         .clone()
-        .filter_map(|it| it.entity.as_ref()?.staged.as_ref());
+        .filter_map(|it| it.entity.as_ref()?.staged.as_ref())
+        .filter(|_| state.keys.lists.decoded.is_none());
     let chunks = Vec::from_iter(staged.flat_map(StagedKeys::keys));
     let operations = mutations.filter_map(|mutation| mutation.operation.as_ref());
     let mut compared = BTreeMap::new();

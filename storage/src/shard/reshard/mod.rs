@@ -1,5 +1,6 @@
 //! Resharding: splits and merges of key ranges.
 
+pub(super) mod division;
 pub(super) mod estate;
 pub(super) mod intake;
 pub(super) mod merge;

@@ -79,6 +79,10 @@ impl Inner {
         crate::slice::guard::allow(bytes_max / size_of::<FreshRow>());
         let frozen = self.frozen.iter().flat_map(|rows| rows.after(after));
         for (revision, fresh) in frozen.chain(self.state.fresh.after(after)) {
+            // Staged keys arrive ahead of their revision.
+            if revision > self.state.revision {
+                break;
+            }
             if bytes > bytes_max && revision != previous {
                 return (rows, Some(revision));
             }

@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use prost::Message;
 
+use super::division::Division;
 use super::estate::Estate;
 use super::stage::Staged;
 use crate::disk::Disk;
@@ -268,11 +269,13 @@ impl ShardStore {
 }
 
 impl Inner {
-    /// Divides the state, and keeps the upper part for the replica that succeeds this one.
-    pub(in crate::shard) fn split(&mut self, split: &Split, replica_id: u64) {
+    /// Divides the state, and keeps the upper part for the replica that succeeds this one. Does what is left of
+    /// `division` first.
+    pub(in crate::shard) fn split(&mut self, split: &Split, division: &mut Division, replica_id: u64) {
+        while division.advance(&mut self.state) > 0 {}
         let bytes_before = self.state.keys.stored().bytes.max(1);
         let live_before = self.live_bytes;
-        let state = self.state.split_off(split);
+        let state = self.state.split_off(split, division);
         let kept = self.state.keys.stored().bytes;
         self.live_bytes = (u128::from(live_before) * u128::from(kept) / u128::from(bytes_before)) as u64;
         self.departed_bytes += live_before - self.live_bytes;
@@ -329,7 +332,7 @@ impl State {
     }
 
     /// Takes out the part of the state that the new shard begins with.
-    fn split_off(&mut self, split: &Split) -> State {
+    fn split_off(&mut self, split: &Split, division: &mut Division) -> State {
         let range = ShardRange {
             start: split.key.clone(),
             end: self.range.end.replace(split.key.clone()),
@@ -340,16 +343,16 @@ impl State {
             rules: self.rules,
             map_version_min: self.map_version_min,
             append_floor: self.append_floor,
-            keys: self.keys.split_off(&split.key),
+            keys: self.keys.split_divided(&split.key, &mut division.index),
             sessions: self.sessions.clone(),
-            request_ids: self.request_ids.clone(),
+            request_ids: std::mem::take(&mut division.request_ids),
             leases: self.leases.split_off(&split.key),
-            expiries: self.expiries.split_off(&split.key),
+            expiries: self.expiries.split_divided(&split.key, &mut division.deadlines),
             ttl_clock: self.ttl_clock,
             intents: self.intents.split_off(&split.key),
             retention: self.retention.clone(),
             erasures: self.erasures.clone(),
-            fresh: self.fresh.split_off(&split.key),
+            fresh: self.fresh.split_divided(&mut division.rows),
             revision: self.revision,
             clock_ms: self.clock_ms,
             applied: Some(SPLIT_BASE),

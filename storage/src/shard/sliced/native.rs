@@ -1,21 +1,25 @@
 //! A batch of mutations, or of ended leases, in slices.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Pace, SlicedEntry, short_keys_max, stride};
+use super::{DeferredScans, Pace, SlicedEntry, short_keys_max, stride};
 use crate::shard::command::{Act, Action, Batch, EndedLease, Mutation, Operation, decode_batch};
-use crate::shard::intents::{Part, ReadSpan, StepKind};
+use crate::shard::intents::{Part, ReadSpan, StepKind, StepOutcome};
 use crate::shard::machine::{State, begin_batch, done, finish_batch};
 use crate::shard::mvcc::folded::Fetched;
-use crate::shard::mvcc::listed::{KeyList, Target};
+use crate::shard::mvcc::listed::Target;
 use crate::shard::mvcc::read::Located;
 use crate::shard::prefetch::acts_of;
 use crate::shard::results::Results;
 use crate::shard::store::Inner;
-use crate::shard::{ApplyError, Outcome, Position, ReadError, ShardStore};
+use crate::shard::{ApplyError, Outcome, OutcomeKind, Position, ReadError, ShardStore, bounds};
 use crate::slice::keys_max;
+
+/// The least that a staged key takes when it is encoded.
+const STAGED_KEY_BYTES_MIN: u64 = 8;
 
 /// What a mutation may delete, and the number of keys above which it would be refused.
 type Deletable = (Target, u64);
@@ -38,12 +42,21 @@ impl ShardStore {
     /// Takes no lock for a short batch that names all of its keys.
     pub(in crate::shard) fn is_long(&self, batch: &Batch, fetched: &mut Fetched) -> Result<bool, ReadError> {
         let named: usize = batch.operations().map(|it| acts_of(it).count().max(1)).sum();
-        let has_ranges = batch.operations().any(may_delete_many) || ranges_read(batch).next().is_some();
-        if named <= keys_max() && batch.ended_leases.is_empty() && !has_ranges {
+        let is_staged = |it: &Mutation| it.entity.as_ref().is_some_and(|entity| entity.staged.is_some());
+        let has_ranges = batch
+            .operations()
+            .any(|it| may_delete_many(it) || resolves(it) || scans(it))
+            || ranges_read(batch).next().is_some()
+            || batch.mutations.iter().flatten().any(is_staged);
+        if named <= keys_max() && batch.ended_leases.is_empty() && !has_ranges && batch.split.is_none() {
             return Ok(false);
         }
         self.shared.read_index_with(fetched, |inner| {
-            Ok(!inner.state.is_frozen && (named > keys_max() || inner.state.visits_many(batch)))
+            Ok(match &batch.split {
+                _ if inner.state.is_frozen => false,
+                Some(split) => inner.is_long_split(split),
+                None => named > keys_max() || inner.state.visits_many(batch),
+            })
         })
     }
 
@@ -54,6 +67,10 @@ impl ShardStore {
         results: Results,
     ) -> SlicedEntry<Vec<Outcome>> {
         let pace = Pace::default();
+        if let Some(split) = batch.split.clone() {
+            let work = self.clone().split_in_slices(pace.clone(), at, batch, split);
+            return SlicedEntry::new(self, at, pace, work);
+        }
         let work = self.clone().apply_in_slices(pace.clone(), at, batch, results);
         SlicedEntry::new(self, at, pace, work)
     }
@@ -66,11 +83,11 @@ impl ShardStore {
         mut results: Results,
     ) -> Result<Vec<Outcome>, ApplyError> {
         begin_batch(&mut self.shared.write().state, at, &batch);
-        let (mut outcomes, mut answers) = (Vec::new(), Vec::new());
+        let mut outcomes = Vec::new();
         for mutation in std::mem::take(&mut batch.mutations) {
-            let (outcome, located) = self.mutate_in_slices(&pace, mutation, &mut results).await?;
+            let mut outcome = self.mutate_in_slices(&pace, mutation, results).await?;
+            results.charge(&mut outcome);
             outcomes.push(outcome);
-            answers.extend(located);
         }
         let mut has_ended: Option<bool> = None;
         for lease in std::mem::take(&mut batch.ended_leases) {
@@ -84,7 +101,6 @@ impl ShardStore {
             inner.folding.is_splitting = false;
             inner.sweep_behind_entry(&self.shared.sweep, short_keys_max() as u64);
         })?;
-        self.read_answers(&mut outcomes, answers)?;
         Ok(outcomes)
     }
 
@@ -92,8 +108,8 @@ impl ShardStore {
         &self,
         pace: &Pace,
         mutation: Option<Mutation>,
-        results: &mut Results,
-    ) -> Result<(Outcome, Vec<Located>), ReadError> {
+        results: Results,
+    ) -> Result<Outcome, ReadError> {
         let alone = Batch {
             mutations: vec![mutation],
             ..Batch::empty(0)
@@ -114,10 +130,46 @@ impl ShardStore {
             }
         }
         self.shared.write().state.keys.lists.validated = validated;
-        let (answered, named) = self.mutate(&alone, lists, results)?;
+        self.shared.write().state.keys.lists.prepared = lists;
+        self.let_arrive(pace, &alone).await?;
+        // Each of them ends in slices of its own, if the resolution is executed.
+        let ending = match alone.operations().any(resolves) {
+            true => std::mem::take(&mut self.shared.write().state.intents.ending),
+            false => BTreeMap::new(),
+        };
+        let (mut outcome, located, deferred) = self.mutate(&alone, results)?;
+        let named = alone.operations().flat_map(acts_of).count();
         pace.count(named, 0).await;
         self.record_deletions(pace).await?;
-        Ok(answered)
+        self.read_answer(&mut outcome, located.into_iter())?;
+        if let Some(deferred) = deferred {
+            self.select_scans(pace, deferred, &mut outcome).await?;
+        }
+        self.end_after_resolution(pace, ending, &mut outcome).await?;
+        Ok(outcome)
+    }
+
+    /// Does the rest of a [`StepKind::Resolve`], for the leases that waited for locks.
+    async fn end_after_resolution(
+        &self,
+        pace: &Pace,
+        ending: BTreeMap<u64, u64>,
+        outcome: &mut Outcome,
+    ) -> Result<(), ReadError> {
+        if !matches!(
+            outcome.kind,
+            OutcomeKind::Step(StepOutcome::Written | StepOutcome::Done)
+        ) {
+            self.shared.write().state.intents.ending.extend(ending);
+            return Ok(());
+        }
+        for (id, renewals) in ending {
+            self.expire_in_slices(pace, EndedLease { id, renewals }).await?;
+            if self.revision() != outcome.revision {
+                (outcome.kind, outcome.revision) = (OutcomeKind::Step(StepOutcome::Done), self.revision());
+            }
+        }
+        Ok(())
     }
 
     /// None if the step fails before it visits a key. Spans that overlap could name the same keys a thousand times.
@@ -151,30 +203,45 @@ impl ShardStore {
         self.shared.read_index(|inner| Ok(inner.state.deletable(batch)))
     }
 
-    /// Applies the only mutation of a batch. Also returns the number of keys that it names.
+    /// Applies the only mutation of a batch, with the lists that were prepared for it.
     fn mutate(
         &self,
         alone: &Batch,
-        lists: Vec<KeyList>,
-        results: &mut Results,
-    ) -> Result<((Outcome, Vec<Located>), usize), ReadError> {
-        self.shared.write().state.keys.lists.prepared = lists;
+        mut results: Results,
+    ) -> Result<(Outcome, Vec<Located>, Option<DeferredScans>), ReadError> {
+        if alone.operations().any(scans) {
+            self.shared.write().state.keys.lists.scans = Some(DeferredScans::default());
+        }
         let mut fetched = Fetched::default();
         let stored = self.read_compared(alone, &mut fetched)?;
-        let (answered, _unused) = self.change_with(&mut fetched, |inner| {
-            let mut outcome = inner.state.answer(alone.mutations[0].as_ref(), &stored, results);
-            inner.state.keys.lists.validated.clear();
+        let (answered, published, _unused) = self.change_with(&mut fetched, |inner| {
+            let published = inner.state.keys.lists.published.take();
+            let mut outcome = inner
+                .state
+                .answer(alone.mutations[0].as_ref(), &stored, &mut results);
             let located = inner.locate_answers(std::slice::from_mut(&mut outcome));
-            (
-                (outcome, located),
-                std::mem::take(&mut inner.state.keys.lists.prepared),
-            )
+            let lists = &mut inner.state.keys.lists;
+            lists.validated.clear();
+            lists.arrived = 0;
+            let unused = (std::mem::take(&mut lists.prepared), lists.decoded.take());
+            ((outcome, located, lists.scans.take()), published, unused)
         })?;
-        Ok((answered, alone.operations().flat_map(acts_of).count()))
+        assert!(
+            published.is_none_or(|revision| answered.0.revision == revision + 1),
+            "shard {} recorded staged keys above revision {published:?}, but their commit ended at {}",
+            self.shard_id(),
+            answered.0.revision
+        );
+        Ok(answered)
     }
 
     async fn expire_in_slices(&self, pace: &Pace, lease: EndedLease) -> Result<bool, ReadError> {
         let expire = move |state: &mut State| state.expire_lease(lease.id, lease.renewals);
+        let is_locked = self.shared.read().state.is_lease_locked(lease.id);
+        if is_locked {
+            pace.count(stride(), 0).await;
+            return Ok(expire(&mut self.shared.write().state));
+        }
         self.end_lease_in_slices(pace, lease.id, expire).await
     }
 
@@ -231,10 +298,50 @@ fn may_delete_many(operation: &Operation) -> bool {
     }
 }
 
+fn resolves(operation: &Operation) -> bool {
+    matches!(operation, Operation::Step(step) if matches!(step.kind, Some(StepKind::Resolve(_))))
+}
+
+fn scans(operation: &Operation) -> bool {
+    acts_of(operation).any(|act| matches!(act, Act::Scan(_)))
+}
+
 impl State {
+    /// The expired leases that wait for locks, if the operation may release those.
+    pub(in crate::shard) fn leases_ended_by(&self, operation: &Operation) -> impl Iterator<Item = u64> {
+        let count = if resolves(operation) { usize::MAX } else { 0 };
+        self.intents.ending.keys().copied().take(count)
+    }
+
     fn visits_many(&self, batch: &Batch) -> bool {
         let read = ranges_read(batch).map(ReadSpan::keys);
         let mut room = short_keys_max() as u64;
+        let bytes_max = room * STAGED_KEY_BYTES_MIN;
+        let staged = batch
+            .mutations
+            .iter()
+            .flatten()
+            .map(|it| self.staged_bytes(it, bytes_max));
+        let ending = batch.operations().flat_map(|it| self.leases_ended_by(it));
+        let ending = ending.map(|lease| self.leases.key_count(lease));
+        for keys in staged
+            .map(|bytes| bytes.div_ceil(STAGED_KEY_BYTES_MIN))
+            .chain(ending)
+        {
+            if keys > room {
+                return true;
+            }
+            room -= keys;
+        }
+        for act in batch.operations().flat_map(acts_of) {
+            let Act::Scan(scan) = act else { continue };
+            let live = self.keys.live_range(&scan.start, bounds::end(&scan.end));
+            let keys = live.take(self.scan_limit(scan).min(room as usize + 1)).count() as u64;
+            if keys > room {
+                return true;
+            }
+            room -= keys;
+        }
         for span in read {
             let keys = self
                 .keys

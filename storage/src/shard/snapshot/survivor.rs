@@ -18,6 +18,7 @@ use crate::engine::{Durability, ReadEngineError, WriteEngineError};
 use crate::shard::copy::copy_records;
 use crate::shard::file::{OpenShardError, check_owner, read_checkpoint, read_identity, write_meta};
 use crate::shard::folder::{beside, create_engine, move_into_place, open_engine, remove_leftover};
+use crate::shard::reshard::division::Division;
 use crate::shard::reshard::merge::Absorb;
 use crate::shard::reshard::split::Split;
 use crate::shard::rewrite::RewriteError;
@@ -88,7 +89,9 @@ impl ShardStore {
             ..Split::default()
         };
         if inner.state.check_split(&split).is_ok() {
-            inner.split(&split, self.shared.owner.replica_id);
+            // Nobody waits for the copy's lock.
+            crate::slice::guard::allow(usize::MAX);
+            inner.split(&split, &mut Division::of(&split), self.shared.owner.replica_id);
             inner.state.range.r#gen = split.r#gen;
         }
     }

@@ -11,4 +11,4 @@ mod table;
 pub use apply::{ExpiryStatus, TTL_MS_MAX};
 pub(super) use clock::Clock;
 pub use clock::{Observation, Stamp};
-pub(super) use table::{Expiries, Expiry, SegmentBody};
+pub(super) use table::{DividedDeadlines, Expiries, Expiry, SegmentBody};

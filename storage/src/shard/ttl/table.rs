@@ -4,6 +4,7 @@
 //! segment with a time of its own, until it has no expiring keys. A checkpoint stores only those times.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 
 use prost::Message;
 
@@ -45,6 +46,13 @@ struct Segment {
 /// The segments in key order. None in a shard without expiring keys, whose time is 0.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Expiries(Vec<Segment>);
+
+/// Copies of the deadlines on both sides of a split's key, as far as [`Expiries::divide`] has come.
+#[derive(Debug, Default)]
+pub(crate) struct DividedDeadlines {
+    halves: [BTreeSet<(u64, Key)>; 2],
+    last: Option<(u64, Key)>,
+}
 
 impl Expiries {
     pub(crate) fn restore(bodies: &[SegmentBody]) -> Self {
@@ -130,19 +138,32 @@ impl Expiries {
         self.0.iter().filter_map(due_in).min()
     }
 
-    /// Takes out the keys from `key` on.
-    pub(crate) fn split_off(&mut self, key: &[u8]) -> Self {
+    /// Prepares [`Self::split_divided`] for so many keys; false if none was left.
+    pub(crate) fn divide(&self, key: &[u8], deadlines: &mut DividedDeadlines, keys_max: usize) -> bool {
+        let Some(segment) = self.0.get(self.index_of(key)) else {
+            return false;
+        };
+        let after = deadlines.last.clone().map_or(Unbounded, Excluded);
+        let next = Vec::from_iter(segment.by_deadline.range((after, Unbounded)).take(keys_max));
+        for deadline in &next {
+            deadlines.halves[usize::from(*deadline.1 >= *key)].insert((*deadline).clone());
+        }
+        let Some(last) = next.last() else { return false };
+        deadlines.last = Some((*last).clone());
+        true
+    }
+
+    /// Takes out the keys from `key` on, once [`Self::divide`] has ended. The undivided deadlines are left in `deadlines`.
+    pub(crate) fn split_divided(&mut self, key: &[u8], deadlines: &mut DividedDeadlines) -> Self {
         let index = self.index_of(key);
         let Some(divided) = self.0.get_mut(index) else {
             return Self::default();
         };
-        let deadlines = std::mem::take(&mut divided.by_deadline).into_iter();
-        let (below, above): (Vec<_>, Vec<_>) = deadlines.partition(|(_, own)| **own < *key);
-        divided.by_deadline = below.into_iter().collect();
+        std::mem::swap(&mut divided.by_deadline, &mut deadlines.halves[0]);
         let first = Segment {
             body: divided.body.clone(),
             by_key: divided.by_key.split_off(key),
-            by_deadline: above.into_iter().collect(),
+            by_deadline: std::mem::take(&mut deadlines.halves[1]),
         };
         Self([first].into_iter().chain(self.0.drain(index + 1..)).collect())
     }

@@ -53,7 +53,8 @@ impl Host {
         let host = self.clone();
         self.spawn(async move {
             let is_pending = |local: LocalShard| {
-                !local.store.has_deleted(&name.1) && (host.uptime() < until || local.store.may_delete(&name.1))
+                !local.store.has_deleted(&name.1)
+                    && (host.uptime() < until || local.store.may_delete(&name.1))
             };
             while host.native_shard(shard).is_some_and(is_pending) {
                 sleep(DELETION_POLL_INTERVAL).await;
@@ -68,7 +69,10 @@ impl Host {
     pub(crate) fn other_voters(&self, shard: ShardId) -> Vec<(HostId, String)> {
         let map = self.map();
         self.with_voters(shard, |voters| {
-            let others = voters.iter().map(|voter| HostId(*voter)).filter(|voter| *voter != self.id());
+            let others = voters
+                .iter()
+                .map(|voter| HostId(*voter))
+                .filter(|voter| *voter != self.id());
             Vec::from_iter(others.filter_map(|voter| Some((voter, map.hosts.get(&voter)?.address.clone()))))
         })
     }

@@ -45,7 +45,12 @@ pub(super) fn count_ranges(host: &Host, local: &LocalShard, part: &mut Part) {
             continue;
         };
         let request = part.requests.remove(at);
-        host.spawn(count_in_turns(host.clone(), local.clone(), part.of(vec![request]), count));
+        host.spawn(count_in_turns(
+            host.clone(),
+            local.clone(),
+            part.of(vec![request]),
+            count,
+        ));
     }
 }
 
@@ -74,7 +79,11 @@ async fn count_in_turns(host: Host, local: LocalShard, mut part: Part, mut count
     };
     let life = deadline_of(&part.requests[0]);
     if let Some(verdict) = reserve_on_voters(&host, &local, (bytes, keys), life).await {
-        let code = if verdict.is_too_large { Code::TooLarge } else { Code::Overloaded };
+        let code = if verdict.is_too_large {
+            Code::TooLarge
+        } else {
+            Code::Overloaded
+        };
         return part.answer(|request| reply::error(request.id, code, verdict.refusal.clone()));
     }
     part.requests[0].range_bytes = Some(bytes);
@@ -103,7 +112,12 @@ async fn reserve_on_voters(
 }
 
 /// Returns the gravest refusal.
-async fn ask_voters(host: &Host, shard: ShardId, keys: &DeletedKeys, life: Duration) -> Option<DeletionVerdict> {
+async fn ask_voters(
+    host: &Host,
+    shard: ShardId,
+    keys: &DeletedKeys,
+    life: Duration,
+) -> Option<DeletionVerdict> {
     let mut calls = Vec::new();
     for (voter, address) in host.other_voters(shard) {
         let Ok(mut control) = host.channels().control(&address) else {
@@ -138,12 +152,21 @@ pub(in crate::service) fn reserve_for_home(host: &Host, notice: DeletionNotice) 
         bytes: notice.bytes,
         witness: notice.witness,
     };
-    let (bytes, life) = (local.store.unfolding_bytes(&keys), Duration::from_millis(notice.life_ms));
+    let (bytes, life) = (
+        local.store.unfolding_bytes(&keys),
+        Duration::from_millis(notice.life_ms),
+    );
     reserve(host, &local, &keys, bytes, life).unwrap_or_default()
 }
 
 /// Sets `bytes` aside on this host, or returns its refusal.
-fn reserve(host: &Host, local: &LocalShard, keys: &DeletedKeys, bytes: u64, life: Duration) -> Option<DeletionVerdict> {
+fn reserve(
+    host: &Host,
+    local: &LocalShard,
+    keys: &DeletedKeys,
+    bytes: u64,
+    life: Duration,
+) -> Option<DeletionVerdict> {
     let bytes_max = host.deletion_bytes_max().max(LARGE_BYTES);
     let is_too_large = bytes > bytes_max;
     let refusal = if is_too_large {
@@ -157,9 +180,15 @@ fn reserve(host: &Host, local: &LocalShard, keys: &DeletedKeys, bytes: u64, life
         let large_bytes = if bytes > LARGE_BYTES { bytes } else { 0 };
         let reserved = host.reserve_deletion(local, keys.witness.clone(), large_bytes, life.min(LIFE_MAX));
         let shortage = reserved.err()?;
-        format!("the deletion needs {} MiB, but {shortage}; or {REMEDY}", bytes >> 20)
+        format!(
+            "the deletion needs {} MiB, but {shortage}; or {REMEDY}",
+            bytes >> 20
+        )
     };
-    Some(DeletionVerdict { refusal, is_too_large })
+    Some(DeletionVerdict {
+        refusal,
+        is_too_large,
+    })
 }
 
 /// What a request's other deletions of folded keys take. Ranges are cleared by many plain deletions, so those count
