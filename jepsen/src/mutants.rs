@@ -123,7 +123,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 112] = [
+const MUTANTS: [Mutant; 114] = [
     of(
         "B1",
         &[
@@ -338,6 +338,8 @@ const MUTANTS: [Mutant; 112] = [
     ),
     of("B176", &[Recipe::Script("appends-keep-their-order")]),
     of("B177", &[Recipe::Script("appends-keep-their-order")]),
+    of("B178", &[Recipe::Script("entities-take-their-shards")]),
+    of("B179", &[Recipe::ClusterTests("own_shards::an_idle_entity")]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

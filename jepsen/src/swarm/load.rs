@@ -73,6 +73,7 @@ impl Load<'_> {
             Part::EntityRetries => Run::complete(self, part, entities::retries::work).boxed_local(),
             Part::EntityLarge => Run::complete(self, part, entities::large::work).boxed_local(),
             Part::EntityWatch => Run::complete(self, part, entities::watch::work).boxed_local(),
+            Part::EntityShards => Run::complete(self, part, entities::own_shards::work).boxed_local(),
             Part::EntityLearning => Run::complete(self, part, entities::learning::work).boxed_local(),
             Part::EntityAppends => Run::complete(self, part, entities::appends::work).boxed_local(),
             Part::Python => Run::complete(self, part, python::work).boxed_local(),

@@ -102,6 +102,8 @@ pub enum Part {
     PrefixGoals,
     /// Appends to plain keys and to moving entities, alone, in transactions and retried, with readers that follow them
     EntityAppends,
+    /// Entities move with shards of their own, also a quarter of those of the other parts
+    EntityShards,
 }
 
 /// The first needs the second.
@@ -129,6 +131,7 @@ pub(super) const CONFLICTS: &[(Part, Part)] = &[
     (Part::PreviousRelease, Part::PrefixGoals),
     (Part::PreviousRelease, Part::Restore),
     (Part::PreviousRelease, Part::EntityAppends),
+    (Part::PreviousRelease, Part::EntityShards),
     (Part::Tls, Part::Python),
     (Part::Confinement, Part::FiveVoters),
     (Part::Tenants, Part::EntityLearning),
@@ -183,6 +186,7 @@ impl Part {
             Self::Tenants | Self::ReadsLocal | Self::Model | Self::OfflineBackup | Self::Restore => 200,
             Self::EntityRegisters | Self::EntityTransfers | Self::EntityRetries => 250,
             Self::EntityLarge | Self::EntityWatch | Self::Erasure | Self::EntityLearning => 250,
+            Self::EntityShards => 250,
             _ => 350,
         }
     }
@@ -277,6 +281,7 @@ impl Parts {
 
     pub(crate) fn has_entities(&self) -> bool {
         Part::ENTITIES.iter().any(|part| self.has(*part)) || self.has(Part::EntityAppends)
+        self.has(Part::EntityShards) || Part::ENTITIES.iter().any(|part| self.has(*part))
     }
 
     /// The same with one more.

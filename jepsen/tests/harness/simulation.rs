@@ -183,6 +183,7 @@ fn scripted_swarm_schedules_hold() {
         "applications",
         "appends-keep-their-order",
         "entities-in-a-disaster",
+        "entities-take-their-shards",
         "deleted-values-are-erased",
         "confined-keys-stay",
         "wrong-logs-are-refused",

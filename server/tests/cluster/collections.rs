@@ -157,8 +157,16 @@ async fn a_traveller_moves_its_entity_and_a_failover_moves_the_slot() {
     travel_until("free", "a", "paused").await;
     admin(&cluster, &["resume", "balance"]);
     travel_until("free", "b", "no other region").await;
-    travel_until("large", "a", "too large").await;
+    travel_until("large", "b", "no other region").await;
+    assert!(large.locate().await.unwrap().unwrap().has_own_shard());
     travel_until("pinned", "a", "pinned").await;
+    eventually("its users move on", || async {
+        read(&a, "large").await.unwrap();
+        let told = calls.explain_entity("users", "large").await;
+        let told = told.map_err(|error| error.to_string())?;
+        (told.region == "a" && told.home_region == "a").then_some(()).ok_or(told.reason)
+    })
+    .await;
 
     for (client, home) in [(&b, "b"), (&a, "a")] {
         eventually("the slot follows, and no further entity", || async {
@@ -166,7 +174,7 @@ async fn a_traveller_moves_its_entity_and_a_failover_moves_the_slot() {
                 .await
                 .unwrap();
             has(&calls, |users| {
-                users.ready && users.slots[0].home_region == home && users.moves == 1
+                users.ready && users.slots[0].home_region == home && users.moves == 3
             })
             .await
         })

@@ -177,7 +177,8 @@ class AsyncEntity:
         return decode_location(found.location) if found.HasField("location") else None
 
     async def move_to(self, region: str, *, timeout: float = MOVE_TIMEOUT_S) -> None:
-        """Moves the entity, even a pinned one. Raises `PreconditionError` if it is missing or too large.
+        """Moves the entity, even a pinned one. Raises `PreconditionError` if it is missing,
+        or needs a shard of its own and the cluster has none to spare.
 
         `timeout` replaces the client's, since a large entity takes a while to copy.
         """

@@ -118,6 +118,10 @@ impl<'a> Run<'a> {
         self.part
     }
 
+    pub(super) fn has(&self, part: Part) -> bool {
+        self.load.parts.has(part)
+    }
+
     fn draw(&self) -> u64 {
         self.chance.borrow_mut().draw()
     }

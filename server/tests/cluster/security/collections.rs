@@ -63,6 +63,19 @@ async fn grants_follow_an_entity_that_the_hosts_move() {
     refused(entity("log").get("k").await, "no read access");
     refused(entity("rob").put("k", "w").await, "no write access");
     refused(entity("rob").move_to("far").await, "no write access");
+    let reserve = async |id: &str| {
+        let channel = super::support::channel(secure.address(), secure.tls("client.ann"));
+        let request = client::proto::ReserveShardRequest {
+            collection: "users".into(),
+            id: id.into(),
+            slot: 0,
+        };
+        client::proto::kv_client::KvClient::new(channel).reserve_shard(request).await
+    };
+    assert_eq!(reserve("rob").await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    let large = entity("amy").copying_at_most(0);
+    assert_eq!(large.move_to("test").await, Ok(client::entity::Moved::Done));
+    assert!(large.locate().await.unwrap().unwrap().has_own_shard());
     refused(ann.get("users/amy/k").await, "--entity users/amy");
     refused(ann.get("users/at/001/bob\0k").await, "users/bob");
     refused(

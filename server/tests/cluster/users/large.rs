@@ -69,15 +69,13 @@ async fn a_user_of_20_000_keys_moves_while_it_is_written_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_that_is_too_large_stays_and_is_destroyed_whole() {
+async fn a_user_that_is_too_large_for_a_copy_takes_a_shard_and_is_destroyed_whole() {
     let (_cluster, sh, client) = three_regions().await;
     let bob = client.entity("users", "bob").unwrap();
     fill(&client, &bob, 0..72_000, 1).await;
-    assert_eq!(bob.move_to("b").await, Ok(Moved::TooLarge));
-    assert!(
-        sh.run("g collection explain users/bob")
-            .contains("too large to move")
-    );
+    assert_eq!(bob.move_to("b").await, Ok(Moved::Done));
+    let told = sh.json("g collection explain users/bob --json");
+    assert_eq!((&told["region"], &told["own_shard"]), (&"b".into(), &true.into()));
     assert_eq!(bob.delete_range(KeyRange::of("k70000"..)).await, Ok(Some(2_000)));
 
     client.put("emails/bob", "bob").await.unwrap();

@@ -6,6 +6,7 @@ mod jurisdictions;
 mod large;
 mod learning;
 mod limits;
+mod own_shards;
 mod reconciliation;
 mod support;
 mod table;

@@ -4,6 +4,7 @@ pub(in crate::swarm) mod appends;
 mod history;
 pub(in crate::swarm) mod large;
 pub(in crate::swarm) mod learning;
+pub(in crate::swarm) mod own_shards;
 mod regions;
 pub(in crate::swarm) mod registers;
 pub(in crate::swarm) mod retries;

@@ -73,10 +73,17 @@ impl<'a> Regions<'a> {
         &self.clients[self.run.below(self.clients.len())]
     }
 
+    pub(super) fn any_region(&self) -> &str {
+        &self.names[self.run.below(self.names.len())]
+    }
+
     /// Has a random client move the entity to a random region, or to the next if it is there.
     pub(super) async fn move_away(&self, name: impl Display) {
         let run = self.run;
-        let entity = self.entity(self.any_client(), name);
+        let mut entity = self.entity(self.any_client(), name);
+        if run.has(Part::EntityShards) && run.below(4) == 0 {
+            entity = entity.copying_at_most(0);
+        }
         for region in self
             .names
             .iter()
