@@ -280,8 +280,9 @@ impl Parts {
     }
 
     pub(crate) fn has_entities(&self) -> bool {
-        Part::ENTITIES.iter().any(|part| self.has(*part)) || self.has(Part::EntityAppends)
-        self.has(Part::EntityShards) || Part::ENTITIES.iter().any(|part| self.has(*part))
+        Part::ENTITIES.iter().any(|part| self.has(*part))
+            || self.has(Part::EntityAppends)
+            || self.has(Part::EntityShards)
     }
 
     /// The same with one more.

@@ -79,20 +79,36 @@ fn an_entitys_own_shard_follows_its_region_within_the_rules() {
     use placement::OwnShardChange::{Arrive, Release, Reserve, Send};
     let mut cluster = Cluster::with_users(6);
     let survive = Some(placement::Survival::Zone);
-    let goal = placement::RulesChange { survive, ..Default::default() };
+    let goal = placement::RulesChange {
+        survive,
+        ..Default::default()
+    };
     cluster.change_rules(goal).unwrap();
     let change = |cluster: &mut Cluster, change| {
         let (name, id) = ("users".into(), "acme".into());
-        cluster.change_collection(CollectionChange::OwnShard { name, slot: 0, id, change }).unwrap();
+        cluster
+            .change_collection(CollectionChange::OwnShard {
+                name,
+                slot: 0,
+                id,
+                change,
+            })
+            .unwrap();
     };
     let own_shard = |cluster: &Cluster| {
         let mut shards = cluster.placement.native_shards();
-        shards.find(|it| cluster.placement.own_shard(it).is_some()).expect("it is split off").clone()
+        shards
+            .find(|it| cluster.placement.own_shard(it).is_some())
+            .expect("it is split off")
+            .clone()
     };
     // The home's region, and the number of voters in `region`.
     let place = |cluster: &Cluster, region: &str| {
         let (shard, hosts) = (own_shard(cluster), cluster.placement.hosts());
-        let there = shard.voters().filter(|(_, host)| hosts[host].region.0 == region).count();
+        let there = shard
+            .voters()
+            .filter(|(_, host)| hosts[host].region.0 == region)
+            .count();
         (hosts[&shard.home_host().unwrap()].region.0.clone(), there)
     };
     change(&mut cluster, Reserve);
@@ -104,16 +120,24 @@ fn an_entitys_own_shard_follows_its_region_within_the_rules() {
         change(&mut cluster, Arrive);
     }
     let (shard, mut shards) = (own_shard(&cluster), cluster.placement.native_shards());
-    let rest = shards.find(|it| Some(&it.range.start) == shard.range.end.as_ref()).unwrap().clone();
+    let rest = shards
+        .find(|it| Some(&it.range.start) == shard.range.end.as_ref())
+        .unwrap()
+        .clone();
     drop(shards);
     assert_eq!(cluster.placement.rule_of(&rest).home, Some(&"g1".into()));
     let merge = ProposalKind::Merge { next: rest.id };
-    assert_eq!(cluster.offer(shard.id, merge, Origin::Manual), Err(Refusal::RuleBound));
+    assert_eq!(
+        cluster.offer(shard.id, merge, Origin::Manual),
+        Err(Refusal::RuleBound)
+    );
 
     let (name, home) = ("users".into(), "g2".into());
     cluster.change_collection(Rehome { name, slot: 2, home }).unwrap();
     assert_eq!(place(&cluster, "g2").0, "g2");
-    cluster.change_rules(prefix(b"users/", &["g1", "g2"], None)).unwrap();
+    cluster
+        .change_rules(prefix(b"users/", &["g1", "g2"], None))
+        .unwrap();
     cluster.change_collection(Refresh).unwrap();
     assert_eq!(place(&cluster, "g3").1, 0);
 

@@ -164,7 +164,9 @@ async fn a_traveller_moves_its_entity_and_a_failover_moves_the_slot() {
         read(&a, "large").await.unwrap();
         let told = calls.explain_entity("users", "large").await;
         let told = told.map_err(|error| error.to_string())?;
-        (told.region == "a" && told.home_region == "a").then_some(()).ok_or(told.reason)
+        (told.region == "a" && told.home_region == "a")
+            .then_some(())
+            .ok_or(told.reason)
     })
     .await;
 

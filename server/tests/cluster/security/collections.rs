@@ -70,9 +70,14 @@ async fn grants_follow_an_entity_that_the_hosts_move() {
             id: id.into(),
             slot: 0,
         };
-        client::proto::kv_client::KvClient::new(channel).reserve_shard(request).await
+        client::proto::kv_client::KvClient::new(channel)
+            .reserve_shard(request)
+            .await
     };
-    assert_eq!(reserve("rob").await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    assert_eq!(
+        reserve("rob").await.unwrap_err().code(),
+        tonic::Code::PermissionDenied
+    );
     let large = entity("amy").copying_at_most(0);
     assert_eq!(large.move_to("test").await, Ok(client::entity::Moved::Done));
     assert!(large.locate().await.unwrap().unwrap().has_own_shard());

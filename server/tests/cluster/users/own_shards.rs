@@ -32,7 +32,8 @@ async fn until_led_in(cluster: &Cluster, id: &str, region: &str) {
     eventually("the shard arrives", || async {
         let told = cluster.admin().explain_entity("users", id).await;
         let told = told.map_err(|error| error.to_string())?;
-        let has_arrived = told.region == region && told.home_region == region && !told.reason.contains("its way");
+        let has_arrived =
+            told.region == region && told.home_region == region && !told.reason.contains("its way");
         has_arrived.then_some(()).ok_or(format!("{told:?}"))
     })
     .await;
@@ -69,7 +70,9 @@ async fn an_idle_entity_takes_its_quorum_along_and_outlasts_the_region_of_its_sl
     for client in [warm, cluster.client_from("z4").await.with_deadline(PATIENCE)] {
         let team = client.entity("users", "acme").unwrap();
         team.add("posts", 1).await.unwrap();
-        let read = client.run(async |tx| tx.entity(&team).await?.get("k").await).await;
+        let read = client
+            .run(async |tx| tx.entity(&team).await?.get("k").await)
+            .await;
         assert_eq!(read.unwrap().unwrap().value, "v");
     }
 }
@@ -89,20 +92,37 @@ async fn a_shard_is_moved_once_and_ends_with_a_copy_or_a_deletion() {
     assert_eq!(acme.move_between(2, 1).await, Ok(Moved::Pinned));
     until_led_in(&cluster, "acme", "c").await;
     assert!(sh.run("g collection explain users/acme").contains("its own"));
-    assert_eq!(client.collection("users").unwrap().count_by_slot().await, Ok(vec![0, 1, 1]));
-    assert_eq!(sh.json("g collection list --json")["collections"][0]["own_shards"], 2);
-    let shard = shards_at(&cluster, "acme").await.into_iter().map(|it| it.shard_id).min().unwrap();
+    assert_eq!(
+        client.collection("users").unwrap().count_by_slot().await,
+        Ok(vec![0, 1, 1])
+    );
+    assert_eq!(
+        sh.json("g collection list --json")["collections"][0]["own_shards"],
+        2
+    );
+    let shard = shards_at(&cluster, "acme")
+        .await
+        .into_iter()
+        .map(|it| it.shard_id)
+        .min()
+        .unwrap();
     sh.expect(1, "", &format!("g admin merge {shard}"));
 
     let small = client.entity("users", "acme").unwrap();
     assert_eq!(small.move_to("b").await, Ok(Moved::Done));
     let place = small.locate().await.unwrap().unwrap();
-    assert_eq!((place.slot, place.has_own_shard(), place.is_pinned), (1, false, true));
+    assert_eq!(
+        (place.slot, place.has_own_shard(), place.is_pinned),
+        (1, false, true)
+    );
     assert_eq!(beta.destroy().await, Ok(true));
     until_merged(&cluster, "acme").await;
     until_merged(&cluster, "beta").await;
     assert_eq!(small.get("k").await.unwrap().unwrap().value, "v");
-    assert_eq!(sh.json("g collection list --json")["collections"][0]["own_shards"], 0);
+    assert_eq!(
+        sh.json("g collection list --json")["collections"][0]["own_shards"],
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +210,11 @@ async fn an_entity_with_too_many_request_ids_for_a_copy_keeps_them_in_its_own_sh
         let op = client::proto::mutation::Op::Put(put);
         acme.execute(op, id.into()).await.unwrap().sum
     };
-    stream::iter(0..16_400).map(|number| add(number)).buffer_unordered(256).count().await;
+    stream::iter(0..16_400)
+        .map(|number| add(number))
+        .buffer_unordered(256)
+        .count()
+        .await;
     assert_eq!(acme.move_to("b").await, Ok(Moved::Done));
     assert!(acme.locate().await.unwrap().unwrap().has_own_shard());
     add(0).await;

@@ -55,8 +55,10 @@ pub(in crate::swarm) async fn work(run: &Run<'_>) {
     regions.check_layout().await;
     for team in &teams {
         let entity = team.entity(&regions.clients[0]);
-        run.settle(entity.name(), async || check_release(&regions.clients[0], &entity).await)
-            .await;
+        run.settle(entity.name(), async || {
+            check_release(&regions.clients[0], &entity).await
+        })
+        .await;
     }
 }
 
@@ -68,7 +70,11 @@ impl Team<'_> {
     /// The hosts' movers would copy an entity this small, so one of them is used passively.
     fn anywhere(&self) -> Entity {
         let entity = self.entity(self.regions.any_client());
-        if self.number == 0 { entity.passive() } else { entity }
+        if self.number == 0 {
+            entity.passive()
+        } else {
+            entity
+        }
     }
 
     async fn keep_adding(&self) {
@@ -122,7 +128,10 @@ impl Team<'_> {
         };
         let check = || -> anyhow::Result<()> {
             let possible = least..=self.possible.get();
-            ensure!(possible.contains(&found), "it counts {found} of {possible:?} adds");
+            ensure!(
+                possible.contains(&found),
+                "it counts {found} of {possible:?} adds"
+            );
             Ok(())
         };
         self.regions.run.report(entity.name(), check());
@@ -136,8 +145,12 @@ async fn check_home(admin: &AdminClient, entity: &Entity) -> anyhow::Result<()> 
     }
     let told = admin.explain_entity(COLLECTION, entity.id()).await?;
     let collections = admin.collections().await?.collections.into_iter();
-    let mut slots = collections.filter(|it| it.name == COLLECTION).flat_map(|it| it.slots);
-    let slot = slots.find(|slot| slot.region == told.region).context("its region has no slot")?;
+    let mut slots = collections
+        .filter(|it| it.name == COLLECTION)
+        .flat_map(|it| it.slots);
+    let slot = slots
+        .find(|slot| slot.region == told.region)
+        .context("its region has no slot")?;
     ensure!(
         slot.closed || told.home_region == slot.home_region,
         "it is listed in {} and led in {}: {}",
