@@ -336,6 +336,8 @@ const MUTANTS: [Mutant; 114] = [
         "B173",
         &[Recipe::ClusterTests("continuous::outages::a_lost_region")],
     ),
+    of("B174", &[Recipe::Entities]),
+    of("B175", &[Recipe::Entities]),
     of("B176", &[Recipe::Script("appends-keep-their-order")]),
     of("B177", &[Recipe::Script("appends-keep-their-order")]),
     of("B178", &[Recipe::Script("entities-take-their-shards")]),

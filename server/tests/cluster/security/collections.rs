@@ -98,4 +98,31 @@ async fn grants_follow_an_entity_that_the_hosts_move() {
     })
     .await;
     assert_eq!(entity("ann").get("k").await.unwrap().unwrap().value, "w");
+
+    for id in ["bob", "log"] {
+        let page = root.entity("users", id).unwrap().scan(KeyRange::all(), 1).await;
+        for from in [None, Some(page.unwrap().resume_token)] {
+            refused(entity(id).changes("", from).await, "no read access");
+        }
+    }
+    let (mut robs, mut amys) = (
+        entity("rob").changes("k", None).await.unwrap(),
+        entity("amy").changes("k", None).await.unwrap(),
+    );
+    let rob = root.entity("users", "rob").unwrap();
+    rob.move_to("far").await.unwrap();
+    rob.put("k", "moved").await.unwrap();
+    while robs.next().await.unwrap().changes.is_empty() {}
+    secure.ok("role revoke ann users/rob");
+    for _ in 0..2 {
+        let ended = loop {
+            match robs.next().await {
+                Ok(batch) => assert!(batch.changes.is_empty() && !batch.reset),
+                ended => break ended,
+            }
+        };
+        refused(ended, "read access");
+    }
+    entity("amy").put("k", "still").await.unwrap();
+    while amys.next().await.unwrap().changes.is_empty() {}
 }

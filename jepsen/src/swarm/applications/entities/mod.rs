@@ -1,6 +1,7 @@
 //! The workloads of entities. Each has a client in every region, and moves its entities all the time.
 
 pub(in crate::swarm) mod appends;
+mod changes;
 mod history;
 pub(in crate::swarm) mod large;
 pub(in crate::swarm) mod learning;

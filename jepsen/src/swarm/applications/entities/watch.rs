@@ -14,6 +14,7 @@ use client::entity::{
 use client::{Action, Client, Compare, SnapshotToken, WatchError};
 use futures_util::future::{join, join_all};
 
+use super::changes::Reader;
 use super::history::text;
 use super::regions::{COLLECTION, Regions};
 use crate::swarm::applications::Run;
@@ -25,7 +26,7 @@ const DESTROYED_AT: i64 = 5;
 const KEYS_PER_TRANSACTION: usize = 65;
 
 /// By id and key.
-type Contents = BTreeMap<(String, Bytes), Bytes>;
+pub(super) type Contents = BTreeMap<(String, Bytes), Bytes>;
 
 struct Follower<'a> {
     regions: &'a Regions<'a>,
@@ -43,15 +44,20 @@ pub(in crate::swarm) async fn work(run: &Run<'_>) {
         prefix: run.part().to_string(),
         copy: RefCell::default(),
     };
+    let readers = Vec::from_iter((0..ENTITIES).map(|number| Reader::new(regions, number)));
     let writing = async {
         let writers = join_all((0..ENTITIES).map(|number| keep_writing(regions, number)));
         join(writers, keep_moving(regions)).await;
         run.settle("the copy", async || follower.compare().await).await;
+        for reader in &readers {
+            run.settle("the changes", async || reader.compare().await).await;
+        }
     };
     tokio::select! {
         biased;
         () = Box::pin(writing) => {}
         () = Box::pin(follower.keep_following()) => {}
+        _ = join_all(readers.iter().map(Reader::keep_following)) => {}
     }
     regions.check_layout().await;
 }
@@ -195,7 +201,7 @@ impl Follower<'_> {
 }
 
 /// `None` is a deletion.
-fn apply(copy: &mut Contents, id: &str, key: Bytes, value: Option<Bytes>) -> anyhow::Result<()> {
+pub(super) fn apply(copy: &mut Contents, id: &str, key: Bytes, value: Option<Bytes>) -> anyhow::Result<()> {
     let place = (id.to_owned(), key.clone());
     let former = match &value {
         Some(value) => copy.insert(place, value.clone()),
