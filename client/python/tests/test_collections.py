@@ -1,4 +1,4 @@
-"""A collection as a table, the shop that uses it, and random transactions against a model."""
+"""A collection as a table, the chat that uses it, and random transactions against a model."""
 
 import asyncio
 import copy
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-import shop
+import chat
 from godwit import (
     AsyncClient,
     AsyncTransaction,
@@ -148,24 +148,31 @@ def test_asyncio(db: Client, godwit_cluster: DevCluster) -> None:
     asyncio.run(main())
 
 
-def test_the_shop(db: Client, capsys: pytest.CaptureFixture[str]) -> None:
-    shop.main(db)
+def test_the_chat(db: Client, godwit_cluster: DevCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    godwit_cluster.run("collection", "create", "teams")
+    chat.main(db)
     assert capsys.readouterr().out.splitlines() == [
-        "refused: the email is taken",
-        "inbox: ['Try the tea']",
-        "Ann wants tea: True",
-        "only Bob wants tea",
-        "keys left: [0, 1]",
-        "Ann's email is free: True",
+        "Bob is in Ann's workspace: True",
+        "on screen: 1",
+        "then: ['Tea?', 'Gladly']",
+        "the page before it: True",
+        "indexed: True",
+        "after closing: [] None",
+        "refused: not a member",
     ]
+    chat.sign_up(db, "ann@example.org")
+    with pytest.raises(ValueError, match="taken"):
+        chat.sign_up(db, "ann@example.org")
+    with pytest.raises(ValueError, match="no such workspace"):
+        chat.sign_up(db, "bob@example.org", "closed")
 
 
-def test_the_manual_shows_the_shops_code() -> None:
+def test_the_manual_shows_the_chats_code() -> None:
     section = MODELING_PAGE.read_text().partition("## An application on entities")[2]
     blocks = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
     assert blocks
     for block in blocks:
-        assert block in Path(shop.__file__).read_text()
+        assert block in Path(chat.__file__).read_text()
 
 
 class Model:
