@@ -151,6 +151,22 @@ async fn a_tenant_that_leaks_connections_is_named_and_keeps_out_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn connections_without_a_request_keep_no_client_out() {
+    let cluster = Cluster::start_with(1, 1, &["limits.connections_max=40"]).await;
+    let address = &cluster.hosts[0].address;
+    let mut earlier = Stream::open(address).unwrap();
+    let mut silent = silent_connections(address, 100);
+    for connection in &mut silent {
+        // The start of HTTP/2's preface, after which no timeout applies. The host may have closed the connection.
+        drop(connection.write_all(b"PRI"));
+    }
+    let later = Vec::from_iter((0..20).map(|_| Stream::open(address).unwrap()));
+    earlier.send(None, vec![Request::default()]);
+    while earlier.receive().replies.is_empty() {}
+    drop((silent, later));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_host_serves_ten_thousand_idle_connections() {
     godwit_node::process::raise_open_files_limit().unwrap();
     let mut cluster = Cluster::processes(1);

@@ -4,8 +4,11 @@
 //! limit goes into the reserve, where client requests are refused. A full reserve closes its least important
 //! connection, the oldest among equals, so no flood can keep a peer or an operator out. A connection whose tenant
 //! turns out to have its share is moved there too.
+//!
+//! A connection below the limit is *provisional* until a tenant or a peer uses it. It counts as free, and the oldest
+//! such connection moves to the reserve when another needs its place. So silent connections keep nobody out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -14,7 +17,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio::sync::oneshot;
 
 use super::accept::Listener;
 
@@ -68,16 +71,21 @@ pub struct ConnectionCounts {
 struct State {
     counts: ConnectionCounts,
     reserve_max: usize,
-    /// By order of arrival.
+    /// The last id that was given out.
+    arrivals: u64,
+    /// By id, which is the order of arrival.
     reserve: BTreeMap<u64, Reserved>,
+    /// Likewise.
+    provisional: BTreeMap<u64, Reserved>,
+    /// The same by address.
+    provisional_remotes: BTreeSet<(SocketAddr, u64)>,
 }
 
 #[derive(Debug)]
 struct Reserved {
     remote: SocketAddr,
     rank: Rank,
-    evicted: CancellationToken,
-    /// For a connection that was demoted: its stream does not wait for `evicted`.
+    /// `None` once it is evicted.
     close: Option<Close>,
 }
 
@@ -112,12 +120,16 @@ impl ConnectionLimit {
         }
     }
 
-    /// Takes the connection from `remote` out of the reserve, if it is there. Fails while there is no room.
+    /// Gives the connection from `remote` a place of its own. Fails while there is no room.
     pub fn leave_reserve(&self, remote: SocketAddr) -> Result<(), TooManyConnections> {
         let mut state = self.state();
+        state.settle(remote);
         let has_room = state.free() > 0;
         match state.find(remote) {
-            Some((id, _)) if has_room => drop(state.reserve.remove(&id)),
+            Some((id, _)) if has_room => {
+                let closing = state.make_room(Some(id));
+                close_unlocked(state, closing);
+            }
             // Peers forward their clients' requests.
             Some((_, reserved)) if reserved.rank < Rank::Peer => {
                 return Err(TooManyConnections::Count(state.counts.limit));
@@ -130,21 +142,34 @@ impl ConnectionLimit {
     /// Moves the connection from `remote` into the reserve, so that it takes no place from other clients. An eviction
     /// calls `close`.
     pub fn demote(&self, remote: SocketAddr, close: impl FnOnce() + Send + 'static) -> Demoted {
-        let (id, _) = Self::reserve(self.state(), remote, Some(Close(Box::new(close))));
+        let mut state = self.state();
+        state.settle(remote);
+        let (id, reserved) = state.arrive(remote, close);
+        let closing = state.add_to_reserve(id, reserved);
+        close_unlocked(state, closing);
         Demoted {
             limit: self.clone(),
             id,
         }
     }
 
-    /// How many more connections fit outside the reserve.
+    /// How many more connections of tenants fit outside the reserve.
     pub fn free(&self) -> usize {
         self.state().free()
     }
 
     /// Protects the connection from `remote` against eviction by lower ranks.
     pub fn raise(&self, remote: SocketAddr, rank: Rank) {
-        if let Some((_, reserved)) = self.state().find(remote) {
+        let mut state = self.state();
+        if rank == Rank::Peer {
+            state.settle(remote);
+        }
+        for id in state.provisional_ids(remote) {
+            if let Some(provisional) = state.provisional.get_mut(&id) {
+                provisional.rank = provisional.rank.max(rank);
+            }
+        }
+        if let Some((_, reserved)) = state.find(remote) {
             reserved.rank = reserved.rank.max(rank);
         }
     }
@@ -162,41 +187,26 @@ impl ConnectionLimit {
 
     /// Counts a socket of the client at `remote` while it is open.
     pub fn count<S>(&self, stream: S, remote: SocketAddr) -> Counted<S> {
+        let (evict, eviction) = oneshot::channel();
         let mut state = self.state();
-        let is_full = state.free() == 0;
+        let (id, reserved) = state.arrive(remote, move || evict.send(()).unwrap_or(()));
+        let closing = if state.free() == 0 {
+            state.add_to_reserve(id, reserved)
+        } else {
+            let closing = state.make_room(None);
+            state.provisional.insert(id, reserved);
+            state.provisional_remotes.insert((remote, id));
+            closing
+        };
         state.counts.open += 1;
-        let reserved = is_full.then(move || {
-            let (id, evicted) = Self::reserve(state, remote, None);
-            (id, Box::pin(evicted.cancelled_owned()))
-        });
+        close_unlocked(state, closing);
         Counted {
             stream,
             limit: self.clone(),
-            reserved,
+            id,
+            eviction: Some(eviction),
+            is_evicted: false,
         }
-    }
-
-    fn reserve(
-        mut state: MutexGuard<'_, State>,
-        remote: SocketAddr,
-        close: Option<Close>,
-    ) -> (u64, CancellationToken) {
-        let closing = state.evict_if_full();
-        state.counts.over_limit += 1;
-        let (id, evicted) = (state.counts.over_limit, CancellationToken::new());
-        let reserved = Reserved {
-            remote,
-            rank: Rank::Client,
-            evicted: evicted.clone(),
-            close,
-        };
-        state.reserve.insert(id, reserved);
-        // Closing may drop a `Demoted`, which takes the lock.
-        drop(state);
-        if let Some(Close(close)) = closing {
-            close();
-        }
-        (id, evicted)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -208,17 +218,77 @@ impl ConnectionLimit {
         state
             .reserve
             .values()
-            .filter(|reserved| reserved.evicted.is_cancelled())
+            .filter(|reserved| reserved.close.is_none())
             .count()
             >= CLOSING_MAX
     }
 }
 
+/// Closing may drop a [`Demoted`], which takes the lock.
+fn close_unlocked(state: MutexGuard<'_, State>, closing: Option<Close>) {
+    drop(state);
+    if let Some(Close(close)) = closing {
+        close();
+    }
+}
+
 impl State {
-    fn free(&self) -> usize {
+    /// The connections outside the reserve.
+    fn admitted(&self) -> usize {
         // A `Demoted` may outlast its socket for a moment.
-        let admitted = self.counts.open.saturating_sub(self.reserve.len());
-        self.counts.limit.saturating_sub(admitted)
+        self.counts.open.saturating_sub(self.reserve.len())
+    }
+
+    fn free(&self) -> usize {
+        let settled = self.admitted().saturating_sub(self.provisional.len());
+        self.counts.limit.saturating_sub(settled)
+    }
+
+    fn arrive(&mut self, remote: SocketAddr, close: impl FnOnce() + Send + 'static) -> (u64, Reserved) {
+        self.arrivals += 1;
+        let reserved = Reserved {
+            remote,
+            rank: Rank::Client,
+            close: Some(Close(Box::new(close))),
+        };
+        (self.arrivals, reserved)
+    }
+
+    /// Returns what closes the connection that it evicts.
+    fn add_to_reserve(&mut self, id: u64, reserved: Reserved) -> Option<Close> {
+        let closing = self.evict_if_full();
+        self.counts.over_limit += 1;
+        self.reserve.insert(id, reserved);
+        closing
+    }
+
+    /// Frees a place for a new connection, or for one that is `leaving` the reserve.
+    fn make_room(&mut self, leaving: Option<u64>) -> Option<Close> {
+        let is_full = self.admitted() >= self.counts.limit;
+        if let Some(id) = leaving {
+            self.reserve.remove(&id);
+        }
+        let oldest = *self.provisional.keys().next().filter(|_| is_full)?;
+        let displaced = self.take_provisional(oldest)?;
+        self.add_to_reserve(oldest, displaced)
+    }
+
+    /// Connections to different listeners may come from one address.
+    fn provisional_ids(&self, remote: SocketAddr) -> Vec<u64> {
+        let found = self.provisional_remotes.range((remote, 0)..=(remote, u64::MAX));
+        Vec::from_iter(found.map(|(_, id)| *id))
+    }
+
+    fn take_provisional(&mut self, id: u64) -> Option<Reserved> {
+        let taken = self.provisional.remove(&id)?;
+        self.provisional_remotes.remove(&(taken.remote, id));
+        Some(taken)
+    }
+
+    fn settle(&mut self, remote: SocketAddr) {
+        for id in self.provisional_ids(remote) {
+            self.take_provisional(id);
+        }
     }
 
     fn find(&mut self, remote: SocketAddr) -> Option<(u64, &mut Reserved)> {
@@ -228,9 +298,9 @@ impl State {
             .rfind(|(_, reserved)| reserved.remote == remote)
     }
 
-    /// Returns what closes the evicted connection, if that was demoted.
+    /// Returns what closes the evicted connection.
     fn evict_if_full(&mut self) -> Option<Close> {
-        let is_live = |reserved: &Reserved| !reserved.evicted.is_cancelled();
+        let is_live = |reserved: &Reserved| reserved.close.is_some();
         let count = self.reserve.values().filter(|reserved| is_live(reserved)).count();
         if count < self.reserve_max {
             return None;
@@ -240,7 +310,6 @@ impl State {
         let least = live
             .take(count - count / 4)
             .min_by_key(|reserved| reserved.rank)?;
-        least.evicted.cancel();
         least.close.take()
     }
 }
@@ -266,17 +335,23 @@ impl<L: Listener> Listener for Limited<L> {
 pub struct Counted<S> {
     stream: S,
     limit: ConnectionLimit,
-    reserved: Option<(u64, Pin<Box<WaitForCancellationFutureOwned>>)>,
+    id: u64,
+    /// `None` once it has a place of its own, or is evicted.
+    eviction: Option<oneshot::Receiver<()>>,
+    is_evicted: bool,
 }
 
 impl<S: Unpin> Counted<S> {
     fn unless_evicted(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
-        if let Some((_, evicted)) = &mut self.reserved
-            && evicted.as_mut().poll(context).is_ready()
+        if let Some(eviction) = &mut self.eviction
+            && let Poll::Ready(sent) = Pin::new(eviction).poll(context)
         {
-            return Err(io::ErrorKind::ConnectionAborted.into());
+            (self.eviction, self.is_evicted) = (None, sent.is_ok());
         }
-        Ok(Pin::new(&mut self.stream))
+        match self.is_evicted {
+            true => Err(io::ErrorKind::ConnectionAborted.into()),
+            false => Ok(Pin::new(&mut self.stream)),
+        }
     }
 }
 
@@ -284,9 +359,8 @@ impl<S> Drop for Counted<S> {
     fn drop(&mut self) {
         let mut state = self.limit.state();
         state.counts.open -= 1;
-        if let Some((id, _)) = &self.reserved {
-            state.reserve.remove(id);
-        }
+        state.reserve.remove(&self.id);
+        state.take_provisional(self.id);
     }
 }
 
@@ -333,6 +407,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncWriteExt, sink};
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
 
@@ -345,6 +420,7 @@ mod tests {
         let limit = ConnectionLimit::default();
         limit.resize(1, 4);
         let mut admitted = limit.count(sink(), from(1));
+        assert_eq!(limit.leave_reserve(from(1)), Ok(()));
         let mut peer = limit.count(sink(), from(2));
         limit.raise(from(2), Rank::Peer);
         let mut flood: Vec<_> = (3..=20).map(|port| limit.count(sink(), from(port))).collect();
@@ -359,11 +435,28 @@ mod tests {
         assert_eq!(limit.counts().open, 0);
     }
 
+    #[tokio::test]
+    async fn silent_connections_yield_to_tenants_and_are_evicted_before_operators() {
+        let limit = ConnectionLimit::default();
+        limit.resize(2, 4);
+        let mut operator = limit.count(sink(), from(1));
+        limit.raise(from(1), Rank::Operator);
+        let mut flood: Vec<_> = (2..=20).map(|port| limit.count(sink(), from(port))).collect();
+        assert_eq!(limit.free(), 2);
+        // One has a provisional place, and the other has lost it.
+        assert_eq!([20, 18].map(|port| limit.leave_reserve(from(port))), [Ok(()); 2]);
+        assert_eq!(limit.leave_reserve(from(19)), Err(TooManyConnections::Count(2)));
+        assert!(operator.write_u8(0).await.is_ok() && flood[0].write_u8(0).await.is_err());
+        drop((operator, flood));
+        assert_eq!((limit.counts().open, limit.free()), (0, 2));
+    }
+
     #[test]
     fn demoted_connections_leave_their_places_and_are_evicted_in_turn() {
         let (limit, closed) = (ConnectionLimit::default(), CancellationToken::new());
         limit.resize(2, 1);
         let _open = [1, 2].map(|port| limit.count(sink(), from(port)));
+        assert_eq!([1, 2].map(|port| limit.leave_reserve(from(port))), [Ok(()); 2]);
         let closing = closed.clone();
         let first = limit.demote(from(1), move || closing.cancel());
         assert_eq!((limit.free(), closed.is_cancelled()), (1, false));

@@ -57,6 +57,7 @@ async fn open(
         .map_err(io::Error::other)?;
     let (_, connector) = host.connector_for(actor);
     let mut target = connections.count(connector.connect(address).await?, remote);
+    connections.leave_reserve(remote).map_err(io::Error::other)?;
     caller.write_u8(wire::RELAY).await?;
     caller.flush().await?;
     // With nested relays, one connection of a client could hold any number between hosts.
