@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::account::{Account, Holder, Reservation, SMALL_BYTES, Socket};
 use super::shares::{Share, Usage};
-use super::turns::{Pace, Turns};
+use super::turns::{PastSteps, Turns};
 use crate::lock;
 
 /// How often [`Budget::evict`] is to be called.
@@ -82,7 +82,7 @@ pub enum Pressure {
 pub(super) struct Held {
     /// The cost of a tenant's turns so far.
     pub(super) work: AtomicU64,
-    pub(super) pace: Pace,
+    pub(super) past: PastSteps,
     by_stage: [AtomicUsize; Stage::ALL.len()],
     /// By [`Share`].
     kept: [AtomicU64; 3],

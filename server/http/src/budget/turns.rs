@@ -6,7 +6,7 @@
 //! that others have passed too often goes first, whatever its virtual time, so every wait is bounded.
 //!
 //! - **Long steps** use a processor. A tenant runs as many as the runtime has threads, and all tenants one more. A step
-//!   is expected to be long if its account's last one was.
+//!   is expected to be long if its caller says so, or if its account's last one was.
 //! - **Short steps** mostly wait for a disk, and have slots of their own, shared by a dynamic threshold.
 //!
 //! No tenant gets all slots of a kind, so one with a slow disk holds up no other.
@@ -55,7 +55,7 @@ pub struct Ticket(Result<Turn, oneshot::Receiver<Turn>>);
 
 /// What the queue remembers while nothing waits or runs.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct PastSteps {
     /// Of a tenant.
     virtual_time: AtomicU64,
     /// Of an account.
@@ -86,7 +86,13 @@ struct Tenant {
 /// The waiting steps of one account.
 struct Line {
     account: Account,
-    waiters: VecDeque<oneshot::Sender<Turn>>,
+    waiters: VecDeque<Waiter>,
+}
+
+struct Waiter {
+    granted: oneshot::Sender<Turn>,
+    /// `None` if the account's last step decides.
+    pool: Option<Pool>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,7 +112,14 @@ impl Account {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let ticket = self.ticket();
+        Self::redeem(self.ticket(), step).await
+    }
+
+    async fn redeem<F>(ticket: Ticket, step: impl FnOnce(Ticket) -> F) -> F::Output
+    where
+        F: Future + Send + 'static,
+        F::Output: Send + 'static,
+    {
         if ticket.0.is_ok() {
             return step(ticket).await;
         }
@@ -130,7 +143,12 @@ impl Account {
     }
 
     fn ticket(&self) -> Ticket {
-        let (waiter, mut granted) = oneshot::channel();
+        self.ticket_for(None)
+    }
+
+    fn ticket_for(&self, pool: Option<Pool>) -> Ticket {
+        let (sender, mut granted) = oneshot::channel();
+        let waiter = Waiter { granted: sender, pool };
         self.budget().turns.change(|queue| queue.push(self, waiter));
         let turn = granted.try_recv().ok();
         Ticket(turn.ok_or(granted))
@@ -147,8 +165,7 @@ impl Account {
         }
         let cost = CONVERSION_COST * message.len() as u64;
         let room = self.take(Stage::Response, Stage::Response, message.len());
-        self.0.held.pace.was_long.store(true, Relaxed);
-        let converting = self.in_turn(move |ticket| async move {
+        let converting = Self::redeem(self.ticket_for(Some(Pool::Long)), move |ticket| async move {
             let turn = ticket.turn().await;
             let step = spawn_blocking(move || {
                 let converted = convert(message);
@@ -192,8 +209,8 @@ impl Drop for Turn {
         self.account.budget().turns.change(|queue| {
             if let Some(cost) = self.cost {
                 holder.tenant.work.fetch_add(cost, Relaxed);
-                holder.tenant.pace.virtual_time.fetch_add(cost, Relaxed);
-                holder.held.pace.was_long.store(cost >= LONG_COST_MIN, Relaxed);
+                holder.tenant.past.virtual_time.fetch_add(cost, Relaxed);
+                holder.held.past.was_long.store(cost >= LONG_COST_MIN, Relaxed);
             }
             queue.running[self.pool as usize] -= 1;
             queue.tenant(&holder.tenant).running[self.pool as usize] -= 1;
@@ -228,7 +245,7 @@ impl Turns {
 }
 
 impl Queue {
-    fn push(&mut self, account: &Account, waiter: oneshot::Sender<Turn>) {
+    fn push(&mut self, account: &Account, waiter: Waiter) {
         let lines = &mut self.tenant(&account.0.tenant).lines;
         let own = lines
             .iter()
@@ -246,7 +263,7 @@ impl Queue {
         let known = self.tenants.iter().position(|it| Arc::ptr_eq(&it.held, held));
         let at = known.unwrap_or(self.tenants.len());
         if known.is_none() {
-            held.pace.virtual_time.fetch_max(self.clock, Relaxed);
+            held.past.virtual_time.fetch_max(self.clock, Relaxed);
             self.tenants.push(Tenant {
                 held: held.clone(),
                 running: Running::default(),
@@ -261,13 +278,15 @@ impl Queue {
         loop {
             let (at, line, pool) = self.choose()?;
             let tenant = &mut self.tenants[at];
-            let mut line = tenant.lines.remove(line)?;
-            let waiter = std::iter::from_fn(|| line.waiters.pop_front()).find(|it| !it.is_closed());
-            let account = line.account.clone();
-            if !line.waiters.is_empty() {
-                tenant.lines.push_back(line);
+            let mut served = tenant.lines.remove(line)?;
+            let (waiter, account) = (served.waiters.pop_front()?.granted, served.account.clone());
+            let is_canceled = waiter.is_closed();
+            if !served.waiters.is_empty() {
+                // A canceled step does not cost its account the place. The next may need another pool.
+                let place = if is_canceled { line } else { tenant.lines.len() };
+                tenant.lines.insert(place, served);
             }
-            if let Some(waiter) = waiter {
+            if !is_canceled {
                 self.note_passed(at, pool);
                 self.tenants[at].running[pool as usize] += 1;
                 self.running[pool as usize] += 1;
@@ -318,15 +337,16 @@ impl Queue {
 
 impl Tenant {
     fn virtual_time(&self) -> u64 {
-        self.held.pace.virtual_time.load(Relaxed)
+        self.held.past.virtual_time.load(Relaxed)
     }
 }
 
 impl Line {
     fn pool(&self) -> Pool {
-        match self.account.0.held.pace.was_long.load(Relaxed) {
-            true => Pool::Long,
-            false => Pool::Short,
+        match self.waiters.front().and_then(|waiter| waiter.pool) {
+            Some(pool) => pool,
+            None if self.account.0.held.past.was_long.load(Relaxed) => Pool::Long,
+            None => Pool::Short,
         }
     }
 }
@@ -482,6 +502,18 @@ mod tests {
         drop(turn);
         assert_ne!(long.await.unwrap(), here);
         assert!(account.work() > before && account.held_bytes(Stage::Response) == 0);
+    }
+
+    #[test]
+    fn a_waiting_long_step_stays_long_after_a_short_one_of_its_account() {
+        let account = budget().open("a", None);
+        let mut get = Job::new(&account);
+        let running = account.ticket_for(Some(Pool::Long)).turn().now_or_never().unwrap();
+        let mut waiting = account.ticket_for(Some(Pool::Long)).turn().boxed();
+        get.turn.take().unwrap().finish(1);
+        assert!((&mut waiting).now_or_never().is_none());
+        drop(running);
+        assert_eq!(waiting.now_or_never().unwrap().pool, Pool::Long);
     }
 
     #[tokio::test]
