@@ -124,6 +124,11 @@ impl Keyspace {
         }
     }
 
+    /// The name that a keyspace has once its import or restore has ended.
+    pub fn final_name(name: &str) -> &str {
+        name.strip_suffix(Self::STAGING_SUFFIX).unwrap_or(name)
+    }
+
     /// Checks a name that a user chose.
     pub fn check_name(name: &str) -> Result<(), KeyspaceError> {
         let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
@@ -140,7 +145,7 @@ impl Keyspace {
 
     /// Checks what does not depend on the cluster.
     pub fn validate(&self) -> Result<(), Refusal> {
-        Self::check_name(self.name.strip_suffix(Self::STAGING_SUFFIX).unwrap_or(&self.name))?;
+        Self::check_name(Self::final_name(&self.name))?;
         if self.quota_bytes < QUOTA_BYTES_MIN {
             return Err(KeyspaceError::Quota(self.quota_bytes).into());
         }

@@ -119,7 +119,7 @@ impl Placement {
 
     /// Refuses a name for which certificates of a former keyspace may exist, and an import that would take it.
     pub(super) fn check_name_is_free(&self, name: &str) -> Result<(), KeyspaceError> {
-        let name = name.strip_suffix(Keyspace::STAGING_SUFFIX).unwrap_or(name);
+        let name = Keyspace::final_name(name);
         let is_retired = self.supports(ClusterVersion::GUARANTEES)
             && self.shard_named(name).is_none()
             && self.auth.is_keyspace_retired(name);

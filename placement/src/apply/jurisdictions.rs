@@ -120,8 +120,7 @@ impl Placement {
             KeyspaceChange::Update { shard, keyspace, .. } => (Some(*shard), keyspace),
             KeyspaceChange::Drop(_) => return None,
         };
-        let target = after.name.strip_suffix(Keyspace::STAGING_SUFFIX);
-        let name = target.unwrap_or(&after.name);
+        let name = Keyspace::final_name(&after.name);
         let cluster = self.intent.rule_at(&[]);
         let bound = self
             .keyspaces()

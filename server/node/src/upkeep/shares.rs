@@ -18,8 +18,8 @@ const NAMED_BYTES_MIN: u64 = 1 << 20;
 /// Under pressure, `folds` reduces the indexes to this part of the memory limit.
 const LARGE_INDEX_PART: u64 = 16;
 
-/// What each holder keeps, by its name as a tenant.
-type Holders = BTreeMap<String, Kept>;
+/// What each holder keeps, with its name as a tenant. A keyspace and its import have the same.
+type Holders = Vec<(String, Kept)>;
 
 pub(crate) async fn watch_shares(host: Host) {
     let (mut holders, mut accounts) = (Holders::new(), BTreeMap::new());
@@ -66,9 +66,7 @@ async fn measure(host: &Host) -> Holders {
             }
             local.holding.note(kept);
             if let Some(keyspace) = map.keyspaces.get(&local.group.id()) {
-                *holders
-                    .entry(keyspace_tenant(&keyspace.settings.name))
-                    .or_default() += kept;
+                holders.push((keyspace_tenant(&keyspace.settings.name), kept));
             }
         }
         let stored = owner.stored();
@@ -76,8 +74,8 @@ async fn measure(host: &Host) -> Holders {
         let is_large = index_bytes > owner.budget().memory_bytes() as u64 / LARGE_INDEX_PART;
         stored.is_native_index_large.store(is_large, Relaxed);
         stored.native_lease_bytes.store(lease_bytes, Relaxed);
-        holders.insert(NATIVE_TENANT.to_owned(), native);
-        let largest = holders.values().map(|kept| kept.lasting_bytes).max();
+        holders.push((NATIVE_TENANT.to_owned(), native));
+        let largest = holders.iter().map(|(_, kept)| kept.lasting_bytes).max();
         stored.largest_bytes.store(
             largest.filter(|bytes| *bytes >= NAMED_BYTES_MIN).unwrap_or(0),
             Relaxed,
@@ -89,10 +87,14 @@ async fn measure(host: &Host) -> Holders {
 
 /// Puts the figures into the budget, which lists a tenant only while it has an open account.
 fn publish(host: &Host, holders: &Holders, accounts: &mut BTreeMap<String, Account>) {
-    for (_, account) in accounts.extract_if(.., |tenant, _| !holders.contains_key(tenant)) {
+    let mut tenants = BTreeMap::<String, Kept>::new();
+    for (tenant, kept) in holders {
+        *tenants.entry(tenant.clone()).or_default() += *kept;
+    }
+    for (_, account) in accounts.extract_if(.., |tenant, _| !tenants.contains_key(tenant)) {
         account.note_stored(0);
     }
-    for (tenant, kept) in holders {
+    for (tenant, kept) in &tenants {
         let open = || host.budget().open(tenant, None);
         let account = accounts.entry(tenant.clone()).or_insert_with(open);
         account.note_stored(kept.lasting_bytes + kept.unsaved_bytes);

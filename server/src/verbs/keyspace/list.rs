@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use client::AdminError;
+use client::grpc::stall_timeout;
 use client::proto::{ShardStatus, TenantUsage};
 use futures_util::stream::{self, StreamExt};
 use godwit_etcd::admin::{Admin, KeyspaceInfo};
@@ -14,10 +16,12 @@ use serde_json::{Value, json};
 use super::KeyspaceError;
 use super::manage::Output;
 use crate::cli::ConnectArgs;
+use crate::output::notice;
+use crate::verbs::listing::SilentHost;
 use crate::verbs::text::{self, numbers, words};
-use crate::verbs::{connect, probe};
+use crate::verbs::{connect, documents, probe};
 
-/// A keyspace that does not answer is listed without its usage.
+/// A keyspace or host that does not answer is listed without its usage.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEYSPACES_AT_ONCE: usize = 64;
 
@@ -27,18 +31,35 @@ struct Usage {
     bytes: u64,
 }
 
+/// What keyspaces take of the hosts. The sums lack those that are silent.
+#[derive(Default)]
+struct Taken {
+    by_name: BTreeMap<String, TenantUsage>,
+    silent: Vec<SilentHost>,
+}
+
+impl Taken {
+    /// An import is charged to the keyspace that it becomes.
+    fn of(&self, keyspace: &KeyspaceInfo) -> Option<&TenantUsage> {
+        self.by_name.get(Keyspace::final_name(&keyspace.settings.name))
+    }
+}
+
 pub(super) async fn list(hosts: &ConnectArgs, admin: &Admin) -> Result<Output, KeyspaceError> {
     let measured =
         stream::iter(admin.list().await?).map(async |keyspace| (usage(admin, &keyspace).await, keyspace));
     let measured = measured.buffered(KEYSPACES_AT_ONCE).collect::<Vec<_>>();
     let (keyspaces, taken) = tokio::join!(measured, Box::pin(taken(hosts)));
     let taken = taken.unwrap_or_default();
-    let documents = keyspaces.iter().map(|(usage, keyspace)| {
+    for host in &taken.silent {
+        notice(format!("the sums lack host {}: {}", host.host_id, host.cause));
+    }
+    let listed = keyspaces.iter().map(|(usage, keyspace)| {
         let mut document = document(keyspace);
         document["revision"] = json!(usage.map(|usage| usage.summary.revision));
         document["keys"] = json!(usage.map(|usage| usage.summary.keys));
         document["used_bytes"] = json!(usage.map(|usage| usage.bytes));
-        let taken = taken.get(&keyspace.settings.name);
+        let taken = taken.of(keyspace);
         document["memory_bytes"] = json!(taken.map(TenantUsage::memory_bytes));
         document["connections"] = json!(taken.map(|taken| taken.connections));
         document["watches"] = json!(taken.map(|taken| taken.watches));
@@ -65,9 +86,10 @@ pub(super) async fn list(hosts: &ConnectArgs, admin: &Admin) -> Result<Output, K
         columns,
         keyspaces
             .iter()
-            .map(|(usage, keyspace)| row(keyspace, *usage, taken.get(&keyspace.settings.name))),
+            .map(|(usage, keyspace)| row(keyspace, *usage, &taken)),
     );
-    Ok((json!({ "keyspaces": Vec::from_iter(documents) }), table))
+    let silent_hosts = documents::each(&taken.silent, documents::silent_host);
+    Ok((json!({ "keyspaces": Vec::from_iter(listed), "silent_hosts": silent_hosts }), table))
 }
 
 /// The ids and homes of the keyspaces' shards, which the list of shards leaves out.
@@ -87,7 +109,7 @@ pub(in crate::verbs) async fn shards(hosts: &ConnectArgs) -> Result<Vec<ShardSta
 async fn usage(admin: &Admin, keyspace: &KeyspaceInfo) -> Option<Usage> {
     let store = admin.open(keyspace.shard);
     let both = async { tokio::try_join!(summarize(&store), store.call(pb::StatusRequest {})) };
-    let (summary, status) = client::grpc::stall_timeout(USAGE_TIMEOUT, both)
+    let (summary, status) = stall_timeout(USAGE_TIMEOUT, both)
         .await
         .ok()?
         .ok()?;
@@ -97,20 +119,26 @@ async fn usage(admin: &Admin, keyspace: &KeyspaceInfo) -> Option<Usage> {
     })
 }
 
-/// By name, what keyspaces take of the hosts that answer.
-async fn taken(hosts: &ConnectArgs) -> Option<BTreeMap<String, TenantUsage>> {
+async fn taken(hosts: &ConnectArgs) -> Option<Taken> {
     let finding = async {
         let calls = connect::responsive_operator(hosts).await.ok()?;
         let members = calls.hosts().await.ok()?.hosts;
         Some((calls, members))
     };
-    let (calls, members) = client::grpc::stall_timeout(USAGE_TIMEOUT, Box::pin(finding))
+    let (calls, members) = stall_timeout(USAGE_TIMEOUT, Box::pin(finding))
         .await
         .ok()??;
-    let (replies, _) = probe::call_each(&calls, &members, |address| calls.keyspace_usage_of(address)).await;
+    let (calls, present) = (&calls, members.iter().filter(|host| host.state != "decommissioned"));
+    let (replies, silent) = probe::call_each(calls, present, |address| async move {
+        let answer = stall_timeout(USAGE_TIMEOUT, Box::pin(calls.keyspace_usage_of(address))).await;
+        answer.map_err(|_| AdminError::Unreachable {
+            cause: format!("{address}: no answer within {} s", USAGE_TIMEOUT.as_secs()),
+        })?
+    })
+    .await;
     let tenants = client::tenants::summed(replies.iter().map(|(_, reply)| reply)).into_iter();
     let named = tenants.filter_map(|tenant| Some((tenant.keyspace()?.to_owned(), tenant)));
-    Some(named.collect())
+    Some(Taken { by_name: named.collect(), silent })
 }
 
 pub(super) fn document(
@@ -138,8 +166,12 @@ pub(super) fn document(
     })
 }
 
-fn row(keyspace: &KeyspaceInfo, usage: Option<Usage>, taken: Option<&TenantUsage>) -> [String; 13] {
-    let reported = |show: fn(&TenantUsage) -> String| taken.map_or("-".to_owned(), show);
+fn row(keyspace: &KeyspaceInfo, usage: Option<Usage>, taken: &Taken) -> [String; 13] {
+    let bound = if taken.silent.is_empty() { "" } else { ">=" };
+    let reported = |show: fn(&TenantUsage) -> String| match taken.of(keyspace) {
+        Some(sum) => format!("{bound}{}", show(sum)),
+        None => "-".to_owned(),
+    };
     let measured = |show: fn(Usage) -> String| usage.map_or("-".to_owned(), show);
     [
         keyspace.settings.name.clone(),

@@ -23,9 +23,9 @@ use crate::machine::feed::{TooManyWatches, WatchSlot};
 /// The name of the holder of all native keys in the budget.
 pub const NATIVE_TENANT: &str = "native keys";
 
-/// The name under which a keyspace and all of its clients share in the budget.
+/// The name under which a keyspace and all of its clients share in the budget, also during its import.
 pub fn keyspace_tenant(keyspace: &str) -> String {
-    format!("keyspace {keyspace}")
+    format!("keyspace {}", placement::Keyspace::final_name(keyspace))
 }
 
 pub(super) struct State {

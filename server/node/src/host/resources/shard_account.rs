@@ -36,19 +36,16 @@ impl ShardAccount {
 
     /// The keyspace's once the map has named one, and else that of the native keys.
     pub fn current(&self) -> &Account {
-        let map = self.maps.borrow().clone();
-        let open = |tenant: &str| self.budget.open(tenant, None);
-        if let Some(keyspace) = map.keyspaces.get(&self.shard) {
-            // An import ends by giving the keyspace its own name.
-            let name = keyspace.settings.name.as_str();
-            let name = name
-                .strip_suffix(placement::Keyspace::STAGING_SUFFIX)
-                .unwrap_or(name);
-            return self.keyspace.get_or_init(|| open(&keyspace_tenant(name)));
+        if let Some(account) = self.keyspace.get() {
+            return account;
         }
-        self.keyspace
-            .get()
-            .unwrap_or_else(|| self.native.get_or_init(|| open(NATIVE_TENANT)))
+        let map = self.maps.borrow();
+        let tenant = map.keyspaces.get(&self.shard).map(|it| keyspace_tenant(&it.settings.name));
+        drop(map);
+        match tenant {
+            Some(tenant) => self.keyspace.get_or_init(|| self.budget.open(&tenant, None)),
+            None => self.native.get_or_init(|| self.budget.open(NATIVE_TENANT, None)),
+        }
     }
 }
 
