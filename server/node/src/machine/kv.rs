@@ -2,12 +2,11 @@
 //!
 //! A thin adapter: what a command means is [`storage::shard`]'s affair, when it is durable is `raft`'s.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use godwit_http::budget::{Account, Ticket};
+use godwit_http::budget::Account;
 use placement::ShardId;
 use prometheus::IntCounter;
 use raft::{
@@ -18,9 +17,8 @@ use storage::shard::{
     ApplyError, Capture, CaptureError, CheckpointError, Export, ExportError, Import, ImportError,
     ImportedFile, OpenShardError, Outcome, OutcomeKind, ReadError, ShardStore, SlicedEntry, keyspace,
 };
-use storage::slice::Slice;
 
-use super::{Neighbours, OpenTransactions, Successions};
+use super::{Neighbours, OpenTransactions, Successions, work};
 use crate::machine::feed::Feed;
 
 /// What a replica's machine uses of its host.
@@ -96,23 +94,7 @@ impl KvMachine {
 
     /// Runs each step in a turn of the shard's holder.
     async fn finish<T: Send + 'static>(&self, mut entry: SlicedEntry<T>) -> Result<T, ApplyError> {
-        loop {
-            let (account, env) = ((self.host.holder)(), self.host.env.clone());
-            let run = move |ticket: Ticket| async move {
-                let turn = ticket.turn().await;
-                let step = move || {
-                    let mut slice = Slice::default();
-                    let flow = entry.step(&mut slice);
-                    turn.finish(slice.cost());
-                    flow.map_continue(|()| entry)
-                };
-                env.blocking(step).await
-            };
-            match account.in_turn(run).await {
-                ControlFlow::Break(result) => return result,
-                ControlFlow::Continue(rest) => entry = rest,
-            }
-        }
+        work::sliced(&self.host.env, &*self.host.holder, move |slice| entry.step(slice)).await
     }
 
     fn apply_to_keyspace<T>(
@@ -137,7 +119,17 @@ impl KvMachine {
             term: at.term,
             index: at.index,
         };
-        let outcomes = crate::trace::applied(command, at.index, || apply(at)).map_err(apply_fault)?;
+        let end_trace = crate::trace::applying(command, at.index);
+        self.announce(apply(at), end_trace)
+    }
+
+    fn announce(
+        &self,
+        applied: Result<Vec<Outcome>, ApplyError>,
+        end_trace: impl FnOnce(),
+    ) -> Result<Vec<Outcome>, MachineFault> {
+        let outcomes = applied.map_err(apply_fault)?;
+        end_trace();
         self.host.applied.inc();
         self.report_intents();
         // An outcome that is remembered has an older revision than those around it.
@@ -198,11 +190,11 @@ impl Machine for KvMachine {
         }
         let entry = self.store.sliced(position, &command, is_awaited)?;
         Some(Box::pin(async move {
+            let end_trace = crate::trace::applying(Some(&command), index);
             let outcomes = self.finish(entry).await;
             // A reader may wait for a lock that came and went between the slices.
             self.had_intents.store(true, Ordering::Relaxed);
-            self.apply_with(at, Some(&command), |_| outcomes)
-                .map(Response::new)
+            self.announce(outcomes, end_trace).map(Response::new)
         }))
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod feed;
 mod kv;
 mod placement;
 mod signals;
+pub(crate) mod work;
 
 pub(crate) use kv::HostParts;
 pub use kv::{KvMachine, Outcomes};

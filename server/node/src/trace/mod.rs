@@ -13,8 +13,8 @@ mod silent;
 #[cfg(feature = "otel")]
 pub use otel::{Root, begin, start, stop};
 #[cfg(feature = "otel")]
-pub(crate) use otel::{applied, served};
+pub(crate) use otel::{applying, served};
 #[cfg(not(feature = "otel"))]
 pub use silent::{Root, begin, start, stop};
 #[cfg(not(feature = "otel"))]
-pub(crate) use silent::{applied, served};
+pub(crate) use silent::{applying, served};

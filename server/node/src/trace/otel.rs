@@ -1,6 +1,6 @@
 //! Spans, told to an OTLP collector over gRPC in batches.
 //!
-//! `served` is a span of the home, from when the request was read to when its answer was ready; `applied` one of each
+//! `served` is a span of the home, from when the request was read to when its answer was ready; `applying` one of each
 //! replica, of the entry that the mutation is in. Both are children of the caller's span. A collector that cannot be
 //! reached costs spans and nothing else.
 
@@ -114,28 +114,26 @@ pub(crate) fn served(request: &Request, took: Duration) {
     }
 }
 
-/// Applies an entry, and tells of those of its mutations that are traced, if it was applied.
-pub(crate) fn applied<T, E>(
-    payload: Option<&Bytes>,
-    index: u64,
-    apply: impl FnOnce() -> Result<T, E>,
-) -> Result<T, E> {
-    let (Some(tracer), Some(payload)) = (tracer(), payload) else {
-        return apply();
-    };
-    let mutations = storage::shard::encoded_mutations(payload).unwrap_or_default();
-    let contexts: Vec<TraceContext> = mutations.iter().filter_map(|one| context_of(one)).collect();
-    let started = SystemTime::now();
-    let done = apply()?;
-    let index = i64::try_from(index).unwrap_or(i64::MAX);
-    for context in contexts {
-        let builder = SpanBuilder::from_name("apply")
-            .with_kind(SpanKind::Consumer)
-            .with_start_time(started)
-            .with_attributes([KeyValue::new("godwit.log_index", index)]);
-        builder.start_with_context(&tracer, &parent(context)).end();
+/// Begins to apply an entry. The result is called once it is applied, and tells of its mutations that are traced.
+pub(crate) fn applying(payload: Option<&Bytes>, index: u64) -> impl FnOnce() + Send + use<> {
+    let traced = PROVIDER.get().and(payload).map(|payload| {
+        let mutations = storage::shard::encoded_mutations(payload).unwrap_or_default();
+        let contexts: Vec<TraceContext> = mutations.iter().filter_map(|one| context_of(one)).collect();
+        (contexts, SystemTime::now())
+    });
+    move || {
+        let (Some((contexts, started)), Some(tracer)) = (traced, tracer()) else {
+            return;
+        };
+        let index = i64::try_from(index).unwrap_or(i64::MAX);
+        for context in contexts {
+            let builder = SpanBuilder::from_name("apply")
+                .with_kind(SpanKind::Consumer)
+                .with_start_time(started)
+                .with_attributes([KeyValue::new("godwit.log_index", index)]);
+            builder.start_with_context(&tracer, &parent(context)).end();
+        }
     }
-    Ok(done)
 }
 
 fn parent(context: TraceContext) -> Context {

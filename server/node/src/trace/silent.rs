@@ -32,10 +32,6 @@ pub fn begin(_name: &'static str) -> Option<Root> {
 
 pub(crate) fn served(_request: &Request, _took: Duration) {}
 
-pub(crate) fn applied<T, E>(
-    _payload: Option<&Bytes>,
-    _index: u64,
-    apply: impl FnOnce() -> Result<T, E>,
-) -> Result<T, E> {
-    apply()
+pub(crate) fn applying(_payload: Option<&Bytes>, _index: u64) -> impl FnOnce() + Send + use<> {
+    || {}
 }

@@ -20,6 +20,7 @@ use super::reads::{scan_query, serve_read};
 use super::spread::{Caller, Part, give_up_at};
 use super::{contention, reply};
 use crate::host::{Host, LocalShard};
+use crate::machine::work;
 
 /// Further pages of one frame go to blocking threads, even if they are short and cached.
 const INLINE_PAGES_MAX: usize = 16;
@@ -133,7 +134,7 @@ async fn answer_in_turn(
         slice.visit(replies.iter().flatten().map(cost_bytes).sum());
         (replies, part)
     };
-    let (replies, part) = host.with_turn(turn, read).await;
+    let (replies, part) = work::with_turn(host.env(), turn, read).await;
     let (mut replies, mut room, mut locked) = (replies.into_iter(), Room::of(host, local, &part), Vec::new());
     part.answer_some(|request| match replies.next().flatten() {
         Some(reply) if reserved.is_some() => Some(reply),
