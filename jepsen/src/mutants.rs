@@ -43,9 +43,7 @@ enum Recipe {
     Script(&'static str),
     /// The search of the commit protocol.
     Search,
-    /// The storage crate's comparison of whole and folded stores.
-    Folds,
-    /// Its tests whose names contain this.
+    /// The storage crate's tests whose names contain this.
     StorageTests(&'static str),
     /// The cluster tests whose names contain this.
     ClusterTests(&'static str),
@@ -70,6 +68,8 @@ const SIMULATED: Recipe = Recipe::Simulate {
     schedules: 60,
     faults: &[],
 };
+
+const FOLDS: Recipe = Recipe::StorageTests("shard::folds");
 
 const GREEDY: Recipe = Recipe::Script("a-greedy-tenant-is-sliced");
 
@@ -299,13 +299,14 @@ const MUTANTS: [Mutant; 114] = [
     of("B95", &[Recipe::Entities]),
     of("B96", &[Recipe::Entities]),
     of("B97", &[Recipe::Entities]),
-    of("B100", &[Recipe::Folds]),
-    of("B101", &[Recipe::Folds]),
-    of("B102", &[Recipe::Folds]),
-    of("B103", &[Recipe::Folds]),
-    of("B104", &[Recipe::Folds]),
-    of("B105", &[Recipe::Folds]),
-    of("B106", &[Recipe::Folds]),
+    of("B100", &[FOLDS]),
+    of("B101", &[FOLDS]),
+    of("B102", &[FOLDS]),
+    // With this bug, the differential test would never end.
+    of("B103", &[Recipe::StorageTests("shard::folds::damage")]),
+    of("B104", &[FOLDS]),
+    of("B105", &[FOLDS]),
+    of("B106", &[FOLDS]),
     of("B110", &[secure("kill-minority")]),
     of("B111", &[secure("pause-random")]),
     of("B112", &[secure("kill-minority")]),
@@ -466,7 +467,6 @@ impl Hunting {
                         },
                     )?;
                 }
-                Recipe::Folds => test_folds(&mut hunt)?,
                 Recipe::StorageTests(tests) => {
                     run_tests(&mut hunt, STORAGE_TESTS, tests, ["storage", tests])?
                 }
@@ -665,16 +665,6 @@ fn environment(bug: Option<&str>) -> Vec<(String, String)> {
     bug.map(|bug| (VARIABLE.to_owned(), bug.to_owned()))
         .into_iter()
         .collect()
-}
-
-fn test_folds(hunt: &mut Hunt) -> anyhow::Result<()> {
-    // With this bug, the differential test would never end.
-    let tests = if hunt.bug == "B103" {
-        "shard::folds::damage"
-    } else {
-        "shard::folds"
-    };
-    run_tests(hunt, STORAGE_TESTS, tests, ["storage", "folds"])
 }
 
 /// Runs `cargo test` with the bug, and without it if a test fails.

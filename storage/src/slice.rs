@@ -59,7 +59,12 @@ impl Default for Slice {
 impl Slice {
     /// Counts a key or an event, and the `bytes` that were read or copied for it.
     pub fn visit(&mut self, bytes: usize) {
-        self.keys += 1;
+        self.visit_many(1, bytes);
+    }
+
+    /// The same for several, or for one if `keys` is 0.
+    pub fn visit_many(&mut self, keys: usize, bytes: usize) {
+        self.keys += keys.max(1);
         self.bytes += bytes;
     }
 

@@ -48,7 +48,7 @@ pub use shards::local::LocalShard;
 pub(crate) use shards::{LocalPlacement, expiry::agreed_unix_ms, worklist::Worklist};
 pub(crate) use state::{AuthHooks, Extended, Machinery};
 pub use state::{Host, HostEnv, HostFailure};
-pub(crate) use tenants::Audience;
+pub(crate) use tenants::ReportReader;
 
 // Released under this path. Nothing in this layer uses them.
 pub use crate::serve::run::{RunError, run, run_with};

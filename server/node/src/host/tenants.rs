@@ -22,7 +22,7 @@ const SMOOTHING_S: f64 = 3.0;
 
 /// Who reads a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Audience {
+pub(crate) enum ReportReader {
     /// A caller with a role in the cluster.
     Operator,
     /// Whoever reaches the port. Only keyspaces are named, as in etcd's series.
@@ -33,7 +33,7 @@ pub(crate) enum Audience {
 pub(super) struct Ledger {
     tenants: BTreeMap<String, Entry>,
     sampled_at: Duration,
-    /// By [`Audience`], the work that was reported without a name.
+    /// By [`ReportReader`], the work that was reported without a name.
     others_work: [u64; 2],
 }
 
@@ -43,14 +43,14 @@ struct Entry {
     held: Option<Usage>,
     work: u64,
     work_per_s: f64,
-    /// By [`Audience`], `work` at the last report.
+    /// By [`ReportReader`], `work` at the last report.
     reported_work: [u64; 2],
 }
 
 impl Host {
     /// The largest tenants, and the sum of the others if there are or were any.
-    pub(crate) fn largest_tenants(&self, audience: Audience) -> Vec<TenantUsage> {
-        self.sampled_tenants().report(audience)
+    pub(crate) fn largest_tenants(&self, reader: ReportReader) -> Vec<TenantUsage> {
+        self.sampled_tenants().report(reader)
     }
 
     /// Every keyspace that takes something of this host.
@@ -110,17 +110,17 @@ impl Ledger {
         present.collect()
     }
 
-    fn report(&mut self, audience: Audience) -> Vec<TenantUsage> {
+    fn report(&mut self, reader: ReportReader) -> Vec<TenantUsage> {
         let mut rows = self.rows();
         for row in &mut rows {
-            if audience == Audience::Anyone && row.keyspace().is_none() {
+            if reader == ReportReader::Anyone && row.keyspace().is_none() {
                 row.name.clear();
             }
         }
         let mut rows = client::tenants::largest(&rows, NAMED_MAX);
         let mut others = rows.pop_if(|row| row.name.is_empty());
         let (at, named) = (
-            audience as usize,
+            reader as usize,
             BTreeSet::from_iter(rows.iter().map(|row| &row.name)),
         );
         for (name, entry) in &mut self.tenants {
@@ -149,10 +149,10 @@ mod tests {
         }
     }
 
-    fn work(ledger: &mut Ledger, audience: Audience) -> Vec<(String, u64)> {
+    fn work(ledger: &mut Ledger, reader: ReportReader) -> Vec<(String, u64)> {
         Vec::from_iter(
             ledger
-                .report(audience)
+                .report(reader)
                 .into_iter()
                 .map(|row| (row.name, row.work)),
         )
@@ -165,13 +165,13 @@ mod tests {
             ledger.note(sample, Duration::ZERO);
         }
         assert_eq!(
-            work(&mut ledger, Audience::Operator),
+            work(&mut ledger, ReportReader::Operator),
             [("user ann".to_owned(), 11)]
         );
-        assert_eq!(work(&mut ledger, Audience::Anyone), [(String::new(), 11)]);
+        assert_eq!(work(&mut ledger, ReportReader::Anyone), [(String::new(), 11)]);
         ledger.note(vec![held("keyspace shop", 1)], Duration::ZERO);
         assert_eq!(
-            work(&mut ledger, Audience::Anyone),
+            work(&mut ledger, ReportReader::Anyone),
             [("keyspace shop".to_owned(), 1), (String::new(), 11)]
         );
     }
@@ -183,7 +183,7 @@ mod tests {
         for (second, busy) in (1..).zip([99, 98, 97]) {
             sample[busy].work += 1_000_000;
             ledger.note(sample.clone(), Duration::from_secs(second));
-            let rows = work(&mut ledger, Audience::Operator);
+            let rows = work(&mut ledger, ReportReader::Operator);
             assert_eq!(rows.len(), NAMED_MAX + 1);
             assert!(rows.contains(&(format!("user {busy}"), 1_001_000)), "{rows:?}");
             assert!(rows[NAMED_MAX].1 >= others_before.max(68_000), "{rows:?}");

@@ -1,14 +1,14 @@
 //! What the largest keyspaces and users take of the host.
 
 use super::families::Families;
-use crate::host::{Audience, Host};
+use crate::host::{ReportReader, Host};
 
 pub(super) fn collect(host: &Host, into: &mut Families) {
-    let audience = match host.config().security.open_metrics {
-        true => Audience::Anyone,
-        false => Audience::Operator,
+    let reader = match host.config().security.open_metrics {
+        true => ReportReader::Anyone,
+        false => ReportReader::Operator,
     };
-    for tenant in host.largest_tenants(audience) {
+    for tenant in host.largest_tenants(reader) {
         let name = match tenant.name.as_str() {
             "" => "others",
             name => name,

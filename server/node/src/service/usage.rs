@@ -8,7 +8,7 @@ use prost::Message;
 use raft::SnapshotCounts;
 
 use crate::config::StorageConfig;
-use crate::host::{Audience, Host};
+use crate::host::{ReportReader, Host};
 use crate::upkeep::alarms::{Alarms, keyspace_usage};
 use crate::upkeep::scrub::{Finding, Report, Scrubbed, Verdict, describe};
 
@@ -42,7 +42,7 @@ pub(super) fn usage(host: &Host, alarms: &Alarms, request: UsageRequest) -> Usag
         collections: host.collection_usage(),
         tenants: match request.by_keyspace {
             true => host.keyspace_tenants(),
-            false => host.largest_tenants(Audience::Operator),
+            false => host.largest_tenants(ReportReader::Operator),
         },
     }
 }

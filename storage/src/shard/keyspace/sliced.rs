@@ -17,6 +17,7 @@ use super::load::Loading;
 use super::plan::{Plan, plan};
 use super::replay::Replaying;
 use super::select::{Budget, Selected, versions_needed};
+use super::walk::Cursor;
 use super::{Applied, Effect, Error, Interval, Selection};
 use crate::shard::command::KeyRun;
 use crate::shard::mvcc::listed::{KeyList, Target};
@@ -31,15 +32,11 @@ const COMPARED_BYTES_PER_KEY: usize = 1 << 10;
 
 /// What is still to be selected for a range, or for the previous values of a deletion.
 struct Wanted {
-    /// It shrinks to the keys that are left.
-    keys: KeyRun,
-    order: ScanOrder,
+    /// At the revision that a range asks for, or else at the one before the request.
+    cursor: Cursor,
     versions_max: usize,
-    /// The revision that a range asks for.
-    past: Option<u64>,
-    /// Else it sees the changes of this revision that have a lower ordinal.
-    revision: u64,
-    ordinal: u32,
+    /// In the latter case it also sees the changes of this revision that have a lower ordinal.
+    own_changes: Option<(u64, u32)>,
     versions: Vec<Located>,
     count: usize,
 }
@@ -194,9 +191,8 @@ impl ShardStore {
         self.record_deletions(pace).await?;
         let parts: Vec<&mut Wanted> = wanted.iter_mut().flatten().collect();
         for part in parts {
-            let mut is_done = false;
-            while !is_done && selection.budget.spend(0).is_ok() {
-                is_done = self.select_stride(part, &mut selection.budget);
+            while !part.cursor.is_done() && selection.budget.spend(0).is_ok() {
+                self.select_stride(part, &mut selection.budget);
                 pace.count(stride(), 0).await;
             }
         }
@@ -277,58 +273,50 @@ impl ShardStore {
         (Selection { root, budget }, wanted)
     }
 
-    /// True once all keys are visited.
-    fn select_stride(&self, wanted: &mut Wanted, budget: &mut Budget) -> bool {
-        let (inner, left) = (self.shared.read(), wanted.keys.clone());
-        let keys = inner
-            .state
-            .keys
-            .resident_keys(&left.start, left.limit(), wanted.order);
-        let keys = Vec::from_iter(keys.take(stride()));
-        for key in &keys {
-            let Some(revision) = wanted.version(&inner, key) else {
-                continue;
-            };
-            wanted.count += 1;
-            if wanted.versions.len() < wanted.versions_max {
-                wanted.versions.extend(budget.locate(&inner, key, revision));
+    fn select_stride(&self, wanted: &mut Wanted, budget: &mut Budget) {
+        let (inner, mut passed) = (self.shared.read(), 0);
+        wanted.cursor.advance_while(&inner, |key, before, _| {
+            if passed == stride() {
+                return false;
             }
-        }
-        let Some(last) = keys.get(stride() - 1) else {
-            return true;
-        };
-        match wanted.order {
-            ScanOrder::Ascending => wanted.keys.start = [&last[..], &[0]].concat().into(),
-            ScanOrder::Descending => wanted.keys.end = Bytes::copy_from_slice(last),
-        }
-        false
+            passed += 1;
+            if let Some(revision) = seen_version(&inner, key, before, wanted.own_changes) {
+                wanted.count += 1;
+                if wanted.versions.len() < wanted.versions_max {
+                    wanted.versions.extend(budget.locate(&inner, key, revision));
+                }
+            }
+            true
+        });
     }
 }
 
 impl Wanted {
     /// For the operation that `writer` has come to.
     fn new(request: &RangeRequest, writer: &Writer<'_>) -> Self {
+        let order = match (request.sort_target(), request.sort_order()) {
+            (SortTarget::Key, SortOrder::Descend) => ScanOrder::Descending,
+            _ => ScanOrder::Ascending,
+        };
+        let past = (request.revision > 0).then_some(request.revision.cast_unsigned());
         Self {
-            keys: key_run(&request.key, &request.range_end),
-            order: match (request.sort_target(), request.sort_order()) {
-                (SortTarget::Key, SortOrder::Descend) => ScanOrder::Descending,
-                _ => ScanOrder::Ascending,
-            },
+            cursor: Cursor::new(&request.key, &request.range_end, order, past.unwrap_or(writer.revision - 1)),
             versions_max: versions_needed(request),
-            past: (request.revision > 0).then_some(request.revision.cast_unsigned()),
-            revision: writer.revision,
-            ordinal: writer.ordinal,
+            own_changes: past.is_none().then_some((writer.revision, writer.ordinal)),
             versions: Vec::new(),
             count: 0,
         }
     }
+}
 
-    /// The request's rows are in the memtable, since nothing is captured during an entry.
-    fn version(&self, inner: &Inner, key: &[u8]) -> Option<u64> {
-        let changed = inner.state.fresh.get(self.revision, key);
-        let is_seen = changed.is_some_and(|row| row.ordinal < self.ordinal);
-        let at = self.past.unwrap_or(self.revision - u64::from(!is_seen));
-        inner.state.keys.live_at(key, at)
+/// The request's rows are in the memtable, since nothing is captured during an entry.
+fn seen_version(inner: &Inner, key: &[u8], before: Option<u64>, own_changes: Option<(u64, u32)>) -> Option<u64> {
+    let Some((revision, ordinal)) = own_changes else {
+        return before;
+    };
+    match inner.state.fresh.get(revision, key) {
+        Some(row) if row.ordinal < ordinal => inner.state.keys.live_at(key, revision),
+        _ => before,
     }
 }
 

@@ -133,18 +133,28 @@ impl Cursor {
         slice: &mut Slice,
         mut visit: impl FnMut(&[u8], u64, &Head),
     ) {
+        self.advance_while(inner, |key, revision, head| {
+            if must_pause(slice) {
+                return false;
+            }
+            slice.visit(key.len());
+            if let Some(revision) = revision {
+                visit(key, revision, head);
+            }
+            true
+        });
+    }
+
+    /// Also passes the keys that did not exist. Stops before the first that `take` declines.
+    pub(super) fn advance_while(&mut self, inner: &Inner, mut take: impl FnMut(&[u8], Option<u64>, &Head) -> bool) {
         let next = {
             let mut keys = inner.state.keys.all_at(&self.start, self.end.as_deref(), self.at);
             loop {
                 let Some((key, revision, head)) = self.order.next(&mut keys) else {
                     break None;
                 };
-                if must_pause(slice) {
+                if !take(key, revision, head) {
                     break Some(self.order.bound(key));
-                }
-                slice.visit(key.len());
-                if let Some(revision) = revision {
-                    visit(key, revision, head);
                 }
             }
         };

@@ -88,18 +88,12 @@ impl<T> SlicedEntry<T> {
 impl Pace {
     /// Counts what was just visited, and ends the step if its slice is spent.
     pub(in crate::shard) async fn count(&self, keys: usize, bytes: usize) {
-        self.charge(keys, bytes);
+        self.slice().visit_many(keys, bytes);
         poll_fn(|_| match self.slice().is_spent() {
             true => Poll::Pending,
             false => Poll::Ready(()),
         })
         .await;
-    }
-
-    fn charge(&self, keys: usize, bytes: usize) {
-        let mut slice = self.slice();
-        slice.visit(bytes);
-        (1..keys).for_each(|_| slice.visit(0));
     }
 
     fn slice(&self) -> MutexGuard<'_, Slice> {

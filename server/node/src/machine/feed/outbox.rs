@@ -14,6 +14,7 @@ use client::proto::watch_reply::Reply;
 use client::proto::{Error, WatchEnded, WatchEvents, WatchReply, WatchStarted};
 use futures_util::{Stream, stream};
 use godwit_http::budget::{Account, Slot, Stage, Window};
+use godwit_http::grpc::append_in_slices;
 use prost::Message;
 use storage::slice;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -203,12 +204,7 @@ impl Queued {
         begin_field(1, reply_len, frame);
         head.encode(&mut *frame).expect("a vector grows");
         begin_field(3, events_len, frame);
-        for (index, chunk) in events.chunks(MESSAGE_BYTES_MAX).enumerate() {
-            if index > 0 {
-                tokio::task::yield_now().await;
-            }
-            frame.extend_from_slice(chunk);
-        }
+        append_in_slices(frame, events).await;
         tail.encode(&mut *frame).expect("a vector grows");
         let count = excerpt.count();
         (count, following.is_some().then_some(self))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::proto::request::Op;
-use client::proto::{Code, ReadMode, Reply, Request};
+use client::proto::{Code, ReadMode, Request};
 use storage::shard::command::Operation;
 
 use super::contention::{self, Contention};
@@ -19,7 +19,7 @@ use super::queues::{Lanes, turns_at_home};
 use super::reads::{applied_snapshot, read_in_turn};
 use super::spread::Part;
 use super::{appends, claims, closure, deletions, entry_limits, holder_reads, markers, reply, stale};
-use crate::host::{Growth, Host, LocalShard, Shortage, adds_data};
+use crate::host::{Growth, Host, LocalShard, adds_data};
 
 /// Runs a part's guards in their order and queues what passes; the answers go where the part says.
 ///
@@ -93,23 +93,14 @@ fn size(request: &Decoded, is_meant: fn(&Operation) -> bool) -> u64 {
 /// At the share, users with few leases get more as long as small writes pass, so that no user locks out the others.
 fn admit_grants(host: &Host, local: &LocalShard, part: &mut Part) {
     let bytes = |request: &Decoded| size(request, |it| matches!(it, Operation::GrantLease(_)));
-    let total: u64 = part.requests.iter().map(bytes).sum();
-    if total > 0
-        && let Err(shortage) = host.admit_growth(local, Growth::Leases(total))
-    {
-        let mut has_few = BTreeMap::new();
-        part.refuse(|request| {
-            let user = &request.mutation().filter(|_| bytes(request) > 0)?.user;
-            let passes = *has_few
-                .entry(user.clone())
-                .or_insert_with(|| local.store.has_few_leases_of(user));
-            (!passes).then(|| no_memory(request, shortage))
-        });
-    }
-}
-
-fn no_memory(request: &Decoded, shortage: Shortage) -> Reply {
-    reply::error(request.id, Code::Overloaded, shortage.to_string())
+    let mut known = BTreeMap::new();
+    let has_few = |request: &Decoded| {
+        request.mutation().is_some_and(|mutation| {
+            let answer = known.entry(mutation.user.clone());
+            *answer.or_insert_with(|| local.store.has_few_leases_of(&mutation.user))
+        })
+    };
+    admit_growth_unless(host, local, part, Growth::Leases, bytes, has_few);
 }
 
 /// Admits or refuses together all requests for which `bytes` is not 0.
@@ -120,11 +111,26 @@ fn admit_growth(
     growth: impl FnOnce(u64) -> Growth,
     bytes: impl Fn(&Decoded) -> u64,
 ) {
+    admit_growth_unless(host, local, part, growth, bytes, |_| false);
+}
+
+/// The same, but an exempt request is never refused.
+fn admit_growth_unless(
+    host: &Host,
+    local: &LocalShard,
+    part: &mut Part,
+    growth: impl FnOnce(u64) -> Growth,
+    bytes: impl Fn(&Decoded) -> u64,
+    mut is_exempt: impl FnMut(&Decoded) -> bool,
+) {
     let total: u64 = part.requests.iter().map(&bytes).sum();
     if total > 0
         && let Err(shortage) = host.admit_growth(local, growth(total))
     {
-        part.refuse(|request| (bytes(request) > 0).then(|| no_memory(request, shortage)));
+        part.refuse(|request| {
+            let is_refused = bytes(request) > 0 && !is_exempt(request);
+            is_refused.then(|| reply::error(request.id, Code::Overloaded, shortage.to_string()))
+        });
     }
 }
 

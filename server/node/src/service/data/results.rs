@@ -12,7 +12,7 @@ use client::proto::{ActionResult, Code, KeyValue, Reply, Request};
 use godwit_http::budget::{Exhausted, Reservation, SMALL_BYTES, Stage, Ticket};
 use prost::Message;
 use storage::shard::{ScanPage, from_memory};
-use storage::slice::{self, Slice};
+use storage::slice::Slice;
 use tokio::time::timeout_at;
 
 use super::decoded::Decoded;
@@ -131,7 +131,9 @@ async fn answer_in_turn(
     let read = move |slice: &mut Slice| {
         let answer = |request: &Decoded| serve(&owner, &shard, &part.caller, request);
         let replies = Vec::from_iter(part.requests.iter().map(answer));
-        slice.visit(replies.iter().flatten().map(cost_bytes).sum());
+        for reply in replies.iter().flatten() {
+            slice.visit_many(keys_visited(reply), reply.encoded_len());
+        }
         (replies, part)
     };
     let (replies, part) = work::with_turn(host.env(), turn, read).await;
@@ -147,15 +149,13 @@ async fn answer_in_turn(
     locked
 }
 
-/// What a reply's keys and bytes cost together, in the bytes of a slice.
-fn cost_bytes(reply: &Reply) -> usize {
-    let keys = match &reply.result {
+fn keys_visited(reply: &Reply) -> usize {
+    match &reply.result {
         Some(Answer::Scan(page)) => page.pairs.len() + page.count as usize,
         Some(Answer::History(history)) => history.versions.len(),
         Some(Answer::Validate(found)) => found.keys as usize,
         _ => 0,
-    };
-    reply.encoded_len() + keys * (slice::BYTES_MAX / slice::KEYS_MAX)
+    }
 }
 
 fn is_paged(request: &Request) -> bool {
