@@ -220,6 +220,13 @@ pub enum MutationError {
         /// The limit.
         message: String,
     },
+    /// Only a proxy gets this, in place of `TooLarge`, if a transaction's results exceed their limit.
+    #[doc(hidden)]
+    #[error("too large: {message}")]
+    ResultsTooLarge {
+        /// The limit.
+        message: String,
+    },
 }
 
 impl MutationError {
@@ -298,7 +305,7 @@ impl From<Failure> for ReadError {
             // A read that was lost on the way is as good as one never sent.
             End::Deadline | End::UnknownOutcome | End::SessionExpired => Self::Deadline { attempts, cause },
             End::Attempts | End::Conflict => Self::Unavailable { attempts, cause },
-            End::Refused(Refusal::TooLarge) => Self::TooLarge { message: cause },
+            End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge) => Self::TooLarge { message: cause },
             End::Refused(Refusal::Invalid) => Self::Invalid { message: cause },
             End::Refused(Refusal::Denied) => Self::PermissionDenied { message: cause },
             End::Refused(Refusal::WrongCluster) => Self::WrongCluster { message: cause },
@@ -324,7 +331,7 @@ impl From<Failure> for MutationError {
             End::Conflict => Self::Conflict { attempts, cause },
             End::UnknownOutcome => Self::UnknownOutcome { attempts, cause },
             End::SessionExpired => Self::SessionExpired { attempts, cause },
-            End::Refused(Refusal::TooLarge) => Self::TooLarge { message: cause },
+            End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge) => Self::TooLarge { message: cause },
             End::Refused(Refusal::Invalid) => Self::Invalid { message: cause },
             End::Refused(Refusal::Denied) => Self::PermissionDenied { message: cause },
             End::Refused(Refusal::WrongCluster) => Self::WrongCluster { message: cause },

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 
 use crate::client::Client;
-use crate::error::{MutationError, ReadError};
+use crate::error::{End, Failure, MutationError, ReadError};
 use crate::operation::KeyRange;
 use crate::proto::{ScanResult, Transaction, mutation, reply};
 use crate::request::Operation;
+use crate::setback::Refusal;
 use crate::txn::{Executed, Wait};
 
 impl Client {
@@ -48,7 +49,16 @@ impl Client {
         let done = self
             .transact_anywhere(transaction, request_id, Wait::Revisions)
             .await;
-        done.map_err(|failure| self.failed(failure).into())
+        done.map_err(|failure| self.mutation_failed(failure))
+    }
+
+    /// A proxy has its own status for results that are too large. Applications are promised `TooLarge`.
+    pub(crate) fn mutation_failed(&self, failure: Failure) -> MutationError {
+        let failure = self.failed(failure);
+        match failure.end == End::Refused(Refusal::ResultsTooLarge) && self.shared().is_proxy() {
+            true => MutationError::ResultsTooLarge { message: failure.cause },
+            false => failure.into(),
+        }
     }
 
     /// Reads up to `limit` pairs from the first shard of a range. Unlike on the wire, `next` leads on into

@@ -65,11 +65,15 @@ impl Shared {
         self.origin.send_modify(|_| {});
     }
 
+    pub(crate) fn is_proxy(&self) -> bool {
+        self.is_proxy.load(Ordering::Relaxed)
+    }
+
     /// What to say first on a stream.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             cluster_id: self.cluster_id.get().map(|id| id.to_string()).unwrap_or_default(),
-            proxied: self.is_proxy.load(Ordering::Relaxed),
+            proxied: self.is_proxy(),
             user_id: self.config.user_id.clone(),
             origin: self.origin.borrow().clone(),
             sign_of_life_ms: u32::try_from(self.config.transport.keep_alive_interval.as_millis())

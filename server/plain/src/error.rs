@@ -123,7 +123,7 @@ impl CallError {
             | Self::Watch(WatchError::PermissionDenied { .. }) => Code::PermissionDenied,
             Self::Invalid(_)
             | Self::Read(Read::Invalid { .. } | Read::TooLarge { .. })
-            | Self::Write(Write::Invalid { .. } | Write::TooLarge { .. })
+            | Self::Write(Write::Invalid { .. } | Write::TooLarge { .. } | Write::ResultsTooLarge { .. })
             | Self::Watch(WatchError::Invalid { .. }) => Code::InvalidArgument,
             Self::NotReady(_)
             | Self::NoShardMap

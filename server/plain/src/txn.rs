@@ -20,9 +20,6 @@ use crate::proto::{
 };
 use crate::{range, request_id};
 
-/// The native protocol has one code for all limits. These words tell that of results from those of the request.
-const RESULTS_REFUSAL: &str = "returns more than the limit";
-
 pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, CallError> {
     let transaction = wire::Transaction {
         compares: request.compare.iter().map(compare).collect::<Result<_, _>>()?,
@@ -127,8 +124,7 @@ impl Branches {
             .into_iter()
             .all(|it| self.only_reads(it) || is_no_cause(it));
         match error {
-            CallError::Write(MutationError::TooLarge { message })
-                if has_only_read && message.contains(RESULTS_REFUSAL) =>
+            CallError::Write(MutationError::ResultsTooLarge { message }) if has_only_read =>
             {
                 CallError::ResultsRefused(message)
             }

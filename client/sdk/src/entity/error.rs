@@ -62,6 +62,6 @@ impl Client {
     }
 
     pub(super) fn write_failed(&self, failure: Failure) -> EntityError {
-        EntityError::Write(self.failed(failure).into())
+        EntityError::Write(self.mutation_failed(failure))
     }
 }

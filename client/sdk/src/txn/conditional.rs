@@ -402,7 +402,7 @@ async fn stored_within(
 
 fn results_too_large() -> Failure {
     let cause = format!("the transaction returns more than the limit of {RESULT_BYTES_MAX} bytes");
-    Failure::refused(Refusal::TooLarge, cause)
+    Failure::refused(Refusal::ResultsTooLarge, cause)
 }
 
 fn holds(compare: &Compare, pair: Option<KeyValue>) -> bool {

@@ -219,6 +219,7 @@ impl WatchError {
             Refusal::Incompatible => Self::Incompatible { message },
             Refusal::Invalid
             | Refusal::TooLarge
+            | Refusal::ResultsTooLarge
             | Refusal::FutureRevision
             | Refusal::NoLease
             | Refusal::NotANumber

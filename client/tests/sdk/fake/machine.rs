@@ -44,6 +44,7 @@ pub(crate) fn error(code: Code) -> Error {
         message: String::new(),
         home: None,
         routes: Default::default(),
+        of_results: false,
     }
 }
 

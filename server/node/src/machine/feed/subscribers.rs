@@ -384,6 +384,7 @@ pub(crate) fn problem(code: Code, message: impl Into<String>) -> Error {
         message: message.into(),
         home: None,
         routes: Default::default(),
+        of_results: false,
     }
 }
 

@@ -64,7 +64,11 @@ pub(super) fn explained(request: &Decoded, outcome: Outcome, store: &ShardStore)
         _ => return reply::mutation(request.id, outcome),
     };
     match cause {
-        Some(cause) => reply::error(request.id, code, cause.to_string()),
+        Some(cause) => {
+            let mut error = reply::problem(code, cause.to_string());
+            error.of_results = matches!(cause, Cause::Result(_));
+            reply::failure(request.id, error)
+        }
         None => reply::mutation(request.id, outcome),
     }
 }

@@ -51,6 +51,7 @@ pub(crate) fn led_elsewhere(home: Option<HostAddress>) -> Error {
         message: "this host does not lead the shard".into(),
         home,
         routes: Default::default(),
+        of_results: false,
     }
 }
 
