@@ -1,5 +1,6 @@
 //! Count, export and delete a range of any size, a page at a time.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::io::{BufWriter, Write};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -156,7 +157,7 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
         client.flush().await;
         let error = match deleted {
             Ok(done) => return Ok(keys_deleted(done.results).filter(|_| !is_count_lost)),
-            // Too many keys. A collection would stop the deletions partway.
+            // Too many keys, or too many for the free memory. A collection would stop the deletions partway.
             Err(MutationError::TooLarge { .. } | MutationError::Invalid { .. })
                 if !overlaps_collection(client, range) =>
             {
@@ -174,12 +175,29 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
             None => return Err(failed_write(text::range(&range.start, &range.end), error)),
         }
     }
-    let mut progress = Progress::new("deleted", "key");
+    let (mut progress, mut unsure) = (Progress::new("deleted", "key"), Unsure::default());
     // Each pass scans anew, since the wait may outlast the retention of the scan's revision.
-    while let Some(cause) = delete_each(client, range, &mut progress).await? {
+    while let Some(cause) = delete_each(client, range, &mut progress, &mut unsure).await? {
         wait_for_memory(&cause).await;
     }
-    Ok(Some(progress.keys))
+    Ok((!is_count_lost).then_some(progress.keys + unsure.0.len() as u64))
+}
+
+/// The keys whose deletion had an unknown outcome. One that no later pass finds was deleted by it.
+#[derive(Default)]
+struct Unsure(BTreeSet<Vec<u8>>);
+
+impl Unsure {
+    /// Takes the outcome of a deletion, which says whether the key existed. Returns whether to count the key now.
+    fn note(&mut self, key: &[u8], outcome: Result<bool, &MutationError>) -> bool {
+        match outcome {
+            Ok(existed) => self.0.remove(key) || existed,
+            Err(error) => {
+                self.0.extend(error.is_outcome_unknown().then(|| key.to_vec()));
+                false
+            }
+        }
+    }
 }
 
 /// Deletes the keys one by one. Ends early, with the cause, if a host has no memory for more deletions.
@@ -187,6 +205,7 @@ async fn delete_each(
     client: &Client,
     range: &KeyRange,
     progress: &mut Progress,
+    unsure: &mut Unsure,
 ) -> Result<Option<String>, VerbError> {
     let has_failed = AtomicBool::new(false);
     let pairs = pairs(client, range).take_while(|_| ready(!has_failed.load(Relaxed)));
@@ -202,13 +221,11 @@ async fn delete_each(
         .await
         .map_err(|error| progress.interrupted(error))?
     {
-        match deleted {
-            Ok(deleted) => progress.add(deleted.existed.into()),
-            Err(error) => {
-                has_failed.store(true, Relaxed);
-                lack = lack.or_else(|| lack_of_memory(&error).map(str::to_owned));
-                failure = failure.or_else(|| Some(unwritten(&key, error)));
-            }
+        progress.add(unsure.note(&key, deleted.as_ref().map(|it| it.existed)).into());
+        if let Err(error) = deleted {
+            has_failed.store(true, Relaxed);
+            lack = lack.or_else(|| lack_of_memory(&error).map(str::to_owned));
+            failure = failure.or_else(|| Some(unwritten(&key, error)));
         }
     }
     // A deletion whose last attempt was cut short does not name the lack. The next pass repeats any other failure.
@@ -252,4 +269,24 @@ fn pairs(client: &Client, range: &KeyRange) -> impl Stream<Item = Result<KeyValu
     client
         .scan_keys(range.clone(), usize::MAX)
         .map_err(|error| unread(text::range(&range.start, &range.end), error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_whose_deletion_had_an_unknown_outcome_counts_once() {
+        let lost = MutationError::UnknownOutcome {
+            attempts: 1,
+            cause: String::new(),
+        };
+        let mut unsure = Unsure::default();
+        for key in ["gone", "kept", "late"] {
+            assert!(!unsure.note(key.as_bytes(), Err(&lost)));
+        }
+        assert!(unsure.note(b"kept", Ok(true)) && unsure.note(b"late", Ok(false)));
+        assert!(!unsure.note(b"deleted by another", Ok(false)));
+        assert_eq!(Vec::from_iter(unsure.0), [b"gone".to_vec()]);
+    }
 }
