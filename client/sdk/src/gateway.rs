@@ -56,7 +56,9 @@ impl Client {
     pub(crate) fn mutation_failed(&self, failure: Failure) -> MutationError {
         let failure = self.failed(failure);
         match failure.end == End::Refused(Refusal::ResultsTooLarge) && self.shared().is_proxy() {
-            true => MutationError::ResultsTooLarge { message: failure.cause },
+            true => MutationError::ResultsTooLarge {
+                message: failure.cause,
+            },
             false => failure.into(),
         }
     }

@@ -79,7 +79,9 @@ impl Setback {
 impl From<proto::Error> for Setback {
     fn from(error: proto::Error) -> Self {
         let (kind, name) = match Code::try_from(error.code) {
-            Ok(code @ Code::TooLarge) if error.of_results => (Kind::Refused(Refusal::ResultsTooLarge), code.as_str_name()),
+            Ok(code @ Code::TooLarge) if error.of_results => {
+                (Kind::Refused(Refusal::ResultsTooLarge), code.as_str_name())
+            }
             Ok(code) => (kind_of(code, error.home, error.routes), code.as_str_name()),
             Err(_) => (
                 Kind::Refused(Refusal::Incompatible),

@@ -124,8 +124,7 @@ impl Branches {
             .into_iter()
             .all(|it| self.only_reads(it) || is_no_cause(it));
         match error {
-            CallError::Write(MutationError::ResultsTooLarge { message }) if has_only_read =>
-            {
+            CallError::Write(MutationError::ResultsTooLarge { message }) if has_only_read => {
                 CallError::ResultsRefused(message)
             }
             other => other,

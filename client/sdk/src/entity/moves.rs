@@ -202,7 +202,12 @@ impl Entity {
         Box::pin(async move {
             let (guess, passive) = (self.guess().await?, self.passive());
             let patience = Budget::new(&passive.client.with_deadline(self.client.deadline() / 2));
-            let is_too_large = |failure: &Failure| matches!(failure.end, End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge));
+            let is_too_large = |failure: &Failure| {
+                matches!(
+                    failure.end,
+                    End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge)
+                )
+            };
             let mut outcome = passive.commit_move(&wanted, Means::Copy).await;
             if outcome.as_ref().is_err_and(is_too_large) && !wanted.is_of_keys {
                 outcome = passive.commit_move(&wanted, Means::OwnShard).await;

@@ -148,7 +148,10 @@ impl Account {
 
     fn ticket_for(&self, pool: Option<Pool>) -> Ticket {
         let (sender, mut granted) = oneshot::channel();
-        let waiter = Waiter { granted: sender, pool };
+        let waiter = Waiter {
+            granted: sender,
+            pool,
+        };
         self.budget().turns.change(|queue| queue.push(self, waiter));
         let turn = granted.try_recv().ok();
         Ticket(turn.ok_or(granted))
@@ -508,7 +511,11 @@ mod tests {
     fn a_waiting_long_step_stays_long_after_a_short_one_of_its_account() {
         let account = budget().open("a", None);
         let mut get = Job::new(&account);
-        let running = account.ticket_for(Some(Pool::Long)).turn().now_or_never().unwrap();
+        let running = account
+            .ticket_for(Some(Pool::Long))
+            .turn()
+            .now_or_never()
+            .unwrap();
         let mut waiting = account.ticket_for(Some(Pool::Long)).turn().boxed();
         get.turn.take().unwrap().finish(1);
         assert!((&mut waiting).now_or_never().is_none());

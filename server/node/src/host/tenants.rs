@@ -150,12 +150,7 @@ mod tests {
     }
 
     fn work(ledger: &mut Ledger, reader: ReportReader) -> Vec<(String, u64)> {
-        Vec::from_iter(
-            ledger
-                .report(reader)
-                .into_iter()
-                .map(|row| (row.name, row.work)),
-        )
+        Vec::from_iter(ledger.report(reader).into_iter().map(|row| (row.name, row.work)))
     }
 
     #[test]

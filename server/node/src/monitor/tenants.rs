@@ -1,7 +1,7 @@
 //! What the largest keyspaces and users take of the host.
 
 use super::families::Families;
-use crate::host::{ReportReader, Host};
+use crate::host::{Host, ReportReader};
 
 pub(super) fn collect(host: &Host, into: &mut Families) {
     let reader = match host.config().security.open_metrics {

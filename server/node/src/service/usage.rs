@@ -8,7 +8,7 @@ use prost::Message;
 use raft::SnapshotCounts;
 
 use crate::config::StorageConfig;
-use crate::host::{ReportReader, Host};
+use crate::host::{Host, ReportReader};
 use crate::upkeep::alarms::{Alarms, keyspace_usage};
 use crate::upkeep::scrub::{Finding, Report, Scrubbed, Verdict, describe};
 

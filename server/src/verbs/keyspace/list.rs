@@ -89,7 +89,10 @@ pub(super) async fn list(hosts: &ConnectArgs, admin: &Admin) -> Result<Output, K
             .map(|(usage, keyspace)| row(keyspace, *usage, &taken)),
     );
     let silent_hosts = documents::each(&taken.silent, documents::silent_host);
-    Ok((json!({ "keyspaces": Vec::from_iter(listed), "silent_hosts": silent_hosts }), table))
+    Ok((
+        json!({ "keyspaces": Vec::from_iter(listed), "silent_hosts": silent_hosts }),
+        table,
+    ))
 }
 
 /// The ids and homes of the keyspaces' shards, which the list of shards leaves out.
@@ -109,10 +112,7 @@ pub(in crate::verbs) async fn shards(hosts: &ConnectArgs) -> Result<Vec<ShardSta
 async fn usage(admin: &Admin, keyspace: &KeyspaceInfo) -> Option<Usage> {
     let store = admin.open(keyspace.shard);
     let both = async { tokio::try_join!(summarize(&store), store.call(pb::StatusRequest {})) };
-    let (summary, status) = stall_timeout(USAGE_TIMEOUT, both)
-        .await
-        .ok()?
-        .ok()?;
+    let (summary, status) = stall_timeout(USAGE_TIMEOUT, both).await.ok()?.ok()?;
     Some(Usage {
         summary,
         bytes: status.db_size_in_use.cast_unsigned(),
@@ -125,10 +125,11 @@ async fn taken(hosts: &ConnectArgs) -> Option<Taken> {
         let members = calls.hosts().await.ok()?.hosts;
         Some((calls, members))
     };
-    let (calls, members) = stall_timeout(USAGE_TIMEOUT, Box::pin(finding))
-        .await
-        .ok()??;
-    let (calls, present) = (&calls, members.iter().filter(|host| host.state != "decommissioned"));
+    let (calls, members) = stall_timeout(USAGE_TIMEOUT, Box::pin(finding)).await.ok()??;
+    let (calls, present) = (
+        &calls,
+        members.iter().filter(|host| host.state != "decommissioned"),
+    );
     let (replies, silent) = probe::call_each(calls, present, |address| async move {
         let answer = stall_timeout(USAGE_TIMEOUT, Box::pin(calls.keyspace_usage_of(address))).await;
         answer.map_err(|_| AdminError::Unreachable {
@@ -138,7 +139,10 @@ async fn taken(hosts: &ConnectArgs) -> Option<Taken> {
     .await;
     let tenants = client::tenants::summed(replies.iter().map(|(_, reply)| reply)).into_iter();
     let named = tenants.filter_map(|tenant| Some((tenant.keyspace()?.to_owned(), tenant)));
-    Some(Taken { by_name: named.collect(), silent })
+    Some(Taken {
+        by_name: named.collect(),
+        silent,
+    })
 }
 
 pub(super) fn document(

@@ -300,7 +300,12 @@ impl Wanted {
         };
         let past = (request.revision > 0).then_some(request.revision.cast_unsigned());
         Self {
-            cursor: Cursor::new(&request.key, &request.range_end, order, past.unwrap_or(writer.revision - 1)),
+            cursor: Cursor::new(
+                &request.key,
+                &request.range_end,
+                order,
+                past.unwrap_or(writer.revision - 1),
+            ),
             versions_max: versions_needed(request),
             own_changes: past.is_none().then_some((writer.revision, writer.ordinal)),
             versions: Vec::new(),
@@ -310,7 +315,12 @@ impl Wanted {
 }
 
 /// The request's rows are in the memtable, since nothing is captured during an entry.
-fn seen_version(inner: &Inner, key: &[u8], before: Option<u64>, own_changes: Option<(u64, u32)>) -> Option<u64> {
+fn seen_version(
+    inner: &Inner,
+    key: &[u8],
+    before: Option<u64>,
+    own_changes: Option<(u64, u32)>,
+) -> Option<u64> {
     let Some((revision, ordinal)) = own_changes else {
         return before;
     };

@@ -146,7 +146,11 @@ impl Cursor {
     }
 
     /// Also passes the keys that did not exist. Stops before the first that `take` declines.
-    pub(super) fn advance_while(&mut self, inner: &Inner, mut take: impl FnMut(&[u8], Option<u64>, &Head) -> bool) {
+    pub(super) fn advance_while(
+        &mut self,
+        inner: &Inner,
+        mut take: impl FnMut(&[u8], Option<u64>, &Head) -> bool,
+    ) {
         let next = {
             let mut keys = inner.state.keys.all_at(&self.start, self.end.as_deref(), self.at);
             loop {

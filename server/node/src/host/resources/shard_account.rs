@@ -40,7 +40,10 @@ impl ShardAccount {
             return account;
         }
         let map = self.maps.borrow();
-        let tenant = map.keyspaces.get(&self.shard).map(|it| keyspace_tenant(&it.settings.name));
+        let tenant = map
+            .keyspaces
+            .get(&self.shard)
+            .map(|it| keyspace_tenant(&it.settings.name));
         drop(map);
         match tenant {
             Some(tenant) => self.keyspace.get_or_init(|| self.budget.open(&tenant, None)),

@@ -166,6 +166,12 @@ impl Stored {
         (self.samples.load(Relaxed) > 0).then_some(bytes - margin)
     }
 
+    /// The size below which a holder that is at its share with `held` bytes gets more again. What it gives up is free then.
+    pub(crate) fn target_bytes(&self, held: u64) -> u64 {
+        let both = held + self.claimable_bytes.load(Relaxed);
+        Share::Memory.room(0, both - both / MARGIN_PART)
+    }
+
     /// What the neighbours must know, from when a holder is well on its way to its share. That leaves time for the notice.
     pub(crate) fn headroom(&self) -> Option<Headroom> {
         let (free_bytes, largest) = (self.claimable_bytes()?, self.largest_bytes.load(Relaxed));
@@ -431,6 +437,10 @@ mod tests {
         assert_eq!(write(), Ok(()));
         stored.note_full(vec![("keyspace k".to_owned(), 100 * MIB)]);
         assert_eq!(write(), Err(Shortage::Share(1)));
+        let target = stored.target_bytes(95 * MIB) / MIB;
+        holding.note(lasting(target));
+        stored.note_sample(200 * MIB, (180 - 95 + target) * MIB, 30 * MIB);
+        assert_eq!((target, write()), (87, Ok(())));
     }
 
     #[test]

@@ -18,9 +18,10 @@ pub(super) fn alarm(host: &Host) -> Option<Alarm> {
         false => ", and cluster version 9 waits for it to shrink",
     };
     let full = host.stored().full().into_iter().take(NAMED_MAX);
-    let mut details = Vec::from_iter(
-        full.map(|(tenant, bytes)| format!("{tenant}: {} of memory{effect}", ByteSize(bytes))),
-    );
+    let mut details = Vec::from_iter(full.map(|(tenant, bytes)| {
+        let (held, target) = (ByteSize(bytes), ByteSize(host.stored().target_bytes(bytes)));
+        format!("{tenant}: {held} of memory, which must get below {target}{effect}")
+    }));
     let (usage, watches_max) = (host.budget().usage(), host.watches_max());
     let free = host.connections().free() as u64;
     for (tenant, count) in at_share(&usage, Share::Connections, |it| it.connections, free) {
