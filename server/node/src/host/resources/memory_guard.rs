@@ -77,7 +77,7 @@ impl Host {
         })
     }
 
-    /// A deletion that takes more would not fit even if this host were empty.
+    /// A deletion that takes more would not fit after a short wait either.
     pub(crate) fn deletion_bytes_max(&self) -> u64 {
         self.stored().deletion_bytes_max()
     }

@@ -99,7 +99,6 @@ pub(crate) struct Stored {
     pub(crate) is_enforced: AtomicBool,
     /// How many samples were taken. Without any, this host has no limit.
     samples: AtomicU64,
-    alarm_bytes: AtomicU64,
     free_bytes: AtomicU64,
     /// The same with the row cache, which gives way in time, but not to a burst.
     claimable_bytes: AtomicU64,
@@ -154,7 +153,6 @@ impl Stored {
         self.free_bytes
             .store(alarm_bytes.saturating_sub(used_bytes), Relaxed);
         self.claimable_bytes.store(claimable, Relaxed);
-        self.alarm_bytes.store(alarm_bytes, Relaxed);
         self.admitted_bytes.store(0, Relaxed);
         self.samples.fetch_add(1, Relaxed);
     }
@@ -218,12 +216,11 @@ impl Stored {
         tight.map(|(host, (headroom, _))| (*host, *headroom)).collect()
     }
 
-    /// The share of a lone holder on an empty host.
+    /// A share of what is free once the native memtables are saved. Waiting would not help a larger deletion.
     pub(super) fn deletion_bytes_max(&self) -> u64 {
-        match self.samples.load(Relaxed) {
-            0 => u64::MAX,
-            _ => Share::Memory.room(0, self.alarm_bytes.load(Relaxed)),
-        }
+        let unsaved_bytes = self.native.kept().unsaved_bytes;
+        let free = self.claimable_bytes();
+        free.map_or(u64::MAX, |free| Share::Memory.room(0, free + unsaved_bytes))
     }
 
     /// Sets memory aside for a deletion of native keys, if it and the others together fit into a share of what is free.
@@ -404,7 +401,12 @@ mod tests {
         let stored = stored();
         let name = |shard: u64| (ShardId(shard), Bytes::from_static(b"k"));
         let delete = |shard, mebibytes: u64| stored.reserve_deletion(HERE, &name(shard), mebibytes * MIB);
-        assert_eq!(stored.deletion_bytes_max() / MIB, 133);
+        assert_eq!(stored.deletion_bytes_max() / MIB, 33);
+        stored.native.note(Kept {
+            lasting_bytes: 0,
+            unsaved_bytes: 10 * MIB,
+        });
+        assert_eq!(stored.deletion_bytes_max() / MIB, 40);
         assert_eq!(delete(1, 40), Err(Shortage::Share(1)));
         let first = delete(1, 30).unwrap().unwrap();
         let retry = delete(1, 30).unwrap().unwrap();

@@ -19,7 +19,7 @@ use tokio::time::{timeout, timeout_at};
 use super::decoded::Decoded;
 use super::spread::{Part, deadline_of, give_up_at};
 use super::{admission, reply};
-use crate::host::{Host, LocalShard, SMALL_GROWTH_BYTES, adds_data};
+use crate::host::{Host, LocalShard, SMALL_GROWTH_BYTES, Shortage, adds_data};
 use crate::sync;
 
 /// Ranges that take more must fit as a whole. Smaller ones are judged like single keys, so parts can always be deleted.
@@ -70,6 +70,10 @@ async fn count_in_turns(host: Host, local: LocalShard, mut part: Part, mut count
     let at_worst = || sync::lock(&worst).take().filter(|(bytes, _)| *bytes < bytes_max);
     let counted = counting.await.ok().or_else(|| at_worst().map(Ok));
     let (bytes, keys) = match counted {
+        // The count has ended early, so it must not be judged again when more may be free.
+        Some(Ok((bytes, _))) if bytes > bytes_max => {
+            return part.answer(|request| reply::error(request.id, Code::TooLarge, too_large(&host, bytes_max)));
+        }
         Some(Ok(counted)) => counted,
         Some(Err(error)) => return part.answer(|request| reply::read_failed(request.id, &error)),
         None => {
@@ -170,12 +174,7 @@ fn reserve(
     let bytes_max = host.deletion_bytes_max().max(LARGE_BYTES);
     let is_too_large = bytes > bytes_max;
     let refusal = if is_too_large {
-        format!(
-            "the deletion would bring more folded keys back into memory than the {} MiB that host {} has \
-             for them; {REMEDY}",
-            bytes_max >> 20,
-            host.id().0
-        )
+        too_large(host, bytes_max)
     } else {
         let large_bytes = if bytes > LARGE_BYTES { bytes } else { 0 };
         let reserved = host.reserve_deletion(local, keys.witness.clone(), large_bytes, life.min(LIFE_MAX));
@@ -189,6 +188,16 @@ fn reserve(
         refusal,
         is_too_large,
     })
+}
+
+fn too_large(host: &Host, bytes_max: u64) -> String {
+    format!(
+        "the deletion would bring more folded keys back into memory than the {} MiB that host {} has free for \
+         them ({}); {REMEDY}",
+        bytes_max >> 20,
+        host.id().0,
+        Shortage::SETTING
+    )
 }
 
 /// What a request's other deletions of folded keys take. Ranges are cleared by many plain deletions, so those count
