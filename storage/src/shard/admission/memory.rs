@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::shard::command::{Act, Action, DeleteRange, Operation};
-use crate::shard::machine::State;
+use crate::shard::command::{Act, DeleteRange, Operation};
 use crate::shard::prefetch::acts_of;
 use crate::shard::{ReadError, ScanOrder, ShardStore, bounds};
 use crate::slice::Slice;
 
-/// What the deletion of a folded key takes in the index and the memtable.
+/// What the deletion of a folded key takes in the index and the memtable, besides the key itself.
 const UNFOLDED_KEY_BYTES: u64 = 512;
 
 /// So many keys take under 1 MiB, however long they are.
@@ -63,24 +62,22 @@ impl ShardStore {
     }
 
     /// The memory that an operation takes by deleting folded keys, which return to the index for the retention period.
-    /// Reads no file, so every key that is not in memory is taken to be folded. For ranges see
-    /// [`Self::range_deletions`].
+    /// Reads no file, so every key that is not in memory is taken to be folded. Both branches of a
+    /// transaction count. For ranges see [`Self::range_deletions`].
     pub fn deletion_bytes(&self, operation: &Operation) -> u64 {
-        let of_actions = |actions: &[Action]| -> u64 {
-            let acts = actions.iter().flat_map(|action| &action.act);
-            acts.map(|act| match act {
-                Act::Delete(delete) => self.folded(|state| folded_key(state, &delete.key)),
-                _ => 0,
-            })
-            .sum()
+        let alone = match operation {
+            Operation::Delete(delete) => Some(&delete.key),
+            _ => None,
         };
-        let keys = match operation {
-            Operation::Delete(delete) => self.folded(|state| folded_key(state, &delete.key)),
-            Operation::Transaction(it) => of_actions(&it.then).max(of_actions(&it.otherwise)),
-            Operation::Step(step) => step.part().map_or(0, |part| of_actions(&part.writes)),
-            _ => 0,
-        };
-        keys * UNFOLDED_KEY_BYTES
+        let listed = acts_of(operation).filter_map(|act| match act {
+            Act::Delete(delete) => Some(&delete.key),
+            _ => None,
+        });
+        let folded = alone.into_iter().chain(listed).filter(|key| {
+            let index = &self.shared.read().state.keys;
+            index.base().is_some() && index.head(key).is_none()
+        });
+        folded.map(|key| unfolded_bytes(1, key.len() as u64)).sum()
     }
 
     /// The memory that deleting these keys takes here at most. Another replica has counted them.
@@ -130,15 +127,11 @@ impl ShardStore {
             last: Bytes::new(),
         })
     }
-
-    fn folded(&self, count: impl FnOnce(&State) -> u64) -> u64 {
-        let state = &self.shared.read().state;
-        state.keys.base().map_or(0, |_| count(state))
-    }
 }
 
-fn folded_key(state: &State, key: &[u8]) -> u64 {
-    state.keys.head(key).is_none().into()
+/// What the deletions of so many folded keys take, whose lengths add up to `key_bytes`.
+fn unfolded_bytes(keys: u64, key_bytes: u64) -> u64 {
+    keys * UNFOLDED_KEY_BYTES + key_bytes
 }
 
 impl RangeDeletions {
@@ -166,7 +159,7 @@ impl RangeDeletions {
             slice.visit(key.len());
             self.keys += 1;
             self.key_bytes += key.len() as u64;
-            self.bytes += u64::from(*is_folded) * (UNFOLDED_KEY_BYTES + key.len() as u64);
+            self.bytes += u64::from(*is_folded) * unfolded_bytes(1, key.len() as u64);
         }
         if let Some((last, _)) = keys.last() {
             self.last = Bytes::copy_from_slice(last);
@@ -209,7 +202,7 @@ impl RangeDeletions {
         let count = self.keys + others;
         DeletedKeys {
             count,
-            bytes: count * UNFOLDED_KEY_BYTES + self.key_bytes + others * (self.key_bytes / self.keys.max(1)),
+            bytes: unfolded_bytes(count, self.key_bytes + others * (self.key_bytes / self.keys.max(1))),
             witness: self.last.clone(),
         }
     }

@@ -152,7 +152,19 @@ fn only_deletions_of_folded_keys_count_as_growth() {
     };
     assert_eq!((of_key("recent"), of_range("r", "s")), (0, 0));
     let (estimate, before) = (of_range("key/", "key0"), store.memory_use().index_bytes);
-    assert!(of_key(&key(1)) > 0 && estimate >= KEYS * of_key(&key(1)));
+    assert!(of_key(&key(1)) > 0 && estimate == KEYS * of_key(&key(1)));
+    let delete = |number| {
+        actions([Act::Delete(Delete {
+            key: key(number).into(),
+            return_previous: false,
+        })])
+    };
+    let either = Operation::Transaction(Transaction {
+        then: delete(1),
+        otherwise: delete(2),
+        ..Transaction::default()
+    });
+    assert_eq!(store.deletion_bytes(&either), 2 * of_key(&key(1)));
     assert_eq!(of_range("key/05", "s"), estimate / 6, "with a key in memory");
     let first = DeleteRange {
         start: key(0).into(),
