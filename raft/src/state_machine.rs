@@ -477,8 +477,15 @@ impl Cell {
             let this = self.clone();
             let applying = self.env.background(move || {
                 while let Some(item) = items.next() {
-                    if this.preparation(&item).is_some() || this.slices(&item).is_some() {
-                        return Ok((Some(item), items));
+                    if this.preparation(&item).is_some() {
+                        return Ok((Some((item, None)), items));
+                    }
+                    // Most entries end here, and are decoded once.
+                    let Some(item) = this.apply_from_memory(item)? else {
+                        continue;
+                    };
+                    if let Some(slices) = this.slices(&item) {
+                        return Ok((Some((item, Some(slices))), items));
                     }
                     this.apply(item)?;
                 }
@@ -487,7 +494,8 @@ impl Cell {
             let (to_prepare, left) = applying.await?;
             items = left;
             match to_prepare {
-                Some(item) => self.apply_prepared(item).await?,
+                Some((item, Some(slices))) => self.apply_sliced(item, slices).await?,
+                Some((item, None)) => self.apply_prepared(item).await?,
                 None => return Ok(()),
             }
         }
