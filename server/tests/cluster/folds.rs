@@ -4,7 +4,7 @@ use crate::command_line::Shell;
 use crate::harness::{Cluster, until};
 use crate::monitoring::samples;
 
-const FOLDING: [&str; 5] = [
+pub(crate) const FOLDING: [&str; 5] = [
     "watch.progress_interval_ms=500",
     "index.bytes_max=1",
     "limits.retention_ms=1000",
@@ -28,7 +28,7 @@ async fn start(hosts: usize) -> (Cluster, Vec<String>) {
     (cluster, monitors)
 }
 
-fn metric(monitor: &str, name: &str) -> f64 {
+pub(crate) fn metric(monitor: &str, name: &str) -> f64 {
     samples(monitor)
         .into_iter()
         .find(|(own, _)| own == name)

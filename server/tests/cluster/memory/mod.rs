@@ -2,5 +2,6 @@
 
 mod catch_up;
 mod requests;
+mod shares;
 mod slow_clients;
 mod support;
