@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::pools::{Budget, Held, Stage, Waiter};
-use super::shares::{Claim, Share};
+use super::shares::{Claim, Resource};
 
 /// The largest reservation that may use the spare pool. Each account may hold twice this there even if it is full.
 pub const SMALL_BYTES: usize = 32 << 10;
@@ -186,13 +186,13 @@ impl Account {
 
     /// Counts a watch, unless the tenant has its share of the host's `watches_max`.
     pub fn claim_watch(&self, watches_max: u64) -> Option<Claim> {
-        self.claim(Share::Watches, |others| watches_max.saturating_sub(others))
+        self.claim(Resource::Watches, |others| watches_max.saturating_sub(others))
     }
 
     /// Counts its connection for as long as the account lasts, unless the tenant has its share. `free` is how many
     /// connections the host would have left without this one.
     pub fn claim_connection(&self, free: u64) -> bool {
-        if let Some(claim) = self.claim(Share::Connections, |_| free) {
+        if let Some(claim) = self.claim(Resource::Connections, |_| free) {
             self.0.connection.get_or_init(|| claim);
         }
         self.has_connection()
@@ -205,11 +205,11 @@ impl Account {
 
     /// Records what the tenant's replicas keep in memory, for [`Budget::usage`].
     pub fn note_stored(&self, bytes: u64) {
-        self.0.tenant.kept(Share::Memory).store(bytes, SeqCst);
+        self.0.tenant.kept(Resource::Memory).store(bytes, SeqCst);
     }
 
-    fn claim(&self, share: Share, free: impl FnOnce(u64) -> u64) -> Option<Claim> {
-        Claim::new(self.0.budget.clone(), self.0.tenant.clone(), share, free)
+    fn claim(&self, resource: Resource, free: impl FnOnce(u64) -> u64) -> Option<Claim> {
+        Claim::new(self.0.budget.clone(), self.0.tenant.clone(), resource, free)
     }
 
     /// See [`AwaitingClient`].

@@ -6,7 +6,7 @@
 //! - **Shares** are dynamic thresholds, as in the buffers of a switch: an account may reserve while it and its
 //!   tenant, added up, hold less than the pool has free. One connection thus gets a third and one tenant half.
 //!   The size of a reservation does not count, so a large one cannot starve, and a pool may exceed its limit by one.
-//! - **What tenants keep** (stored memory, connections and watches) follows the weighted rule of [`Share`].
+//! - **What tenants keep** (stored memory, connections and watches) follows the weighted rule of [`Resource`].
 //! - **Small reservations** fall back on a spare pool. Half of it also takes one larger result of a connection.
 //! - **No deadlock**: work waits only for a stage in which it holds nothing, and the plain service waits in
 //!   other stages than the native requests that it makes.
@@ -24,6 +24,6 @@ mod window;
 
 pub use account::{Account, AwaitingClient, Exhausted, NEGLIGIBLE_BYTES, Reservation, SMALL_BYTES, Socket};
 pub use pools::{Budget, EVICTION_INTERVAL, Pressure, Stage};
-pub use shares::{Claim, Share, Usage};
+pub use shares::{Claim, Resource, Usage};
 pub use turns::{Ticket, Turn};
 pub use window::{Slot, Window};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::account::{Account, Holder, Reservation, SMALL_BYTES, Socket};
-use super::shares::{Share, Usage};
+use super::shares::{Resource, Usage};
 use super::turns::{PastSteps, Turns};
 use crate::lock;
 
@@ -84,13 +84,13 @@ pub(super) struct Held {
     pub(super) work: AtomicU64,
     pub(super) past: PastSteps,
     by_stage: [AtomicUsize; Stage::ALL.len()],
-    /// By [`Share`].
+    /// By [`Resource`].
     kept: [AtomicU64; 3],
 }
 
 impl Held {
-    pub(super) fn kept(&self, share: Share) -> &AtomicU64 {
-        &self.kept[share as usize]
+    pub(super) fn kept(&self, resource: Resource) -> &AtomicU64 {
+        &self.kept[resource as usize]
     }
 
     pub(super) fn counter(&self, stage: Stage) -> &AtomicUsize {
@@ -212,7 +212,7 @@ impl Budget {
 
     /// The number of all tenants' watches.
     pub fn watches(&self) -> u64 {
-        self.held.kept(Share::Watches).load(SeqCst)
+        self.held.kept(Resource::Watches).load(SeqCst)
     }
 
     /// What each tenant with an open account takes, in the order of their names.
@@ -223,10 +223,10 @@ impl Budget {
             .filter_map(|(name, held)| Some((name, held.upgrade()?)));
         open.map(|(name, held)| Usage {
             tenant: name.clone(),
-            stored_bytes: held.kept(Share::Memory).load(SeqCst),
+            stored_bytes: held.kept(Resource::Memory).load(SeqCst),
             reserved_bytes: Stage::ALL.into_iter().map(|stage| held.bytes(stage) as u64).sum(),
-            connections: held.kept(Share::Connections).load(SeqCst),
-            watches: held.kept(Share::Watches).load(SeqCst),
+            connections: held.kept(Resource::Connections).load(SeqCst),
+            watches: held.kept(Resource::Watches).load(SeqCst),
             work: held.work.load(SeqCst),
         })
         .collect()

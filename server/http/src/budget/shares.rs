@@ -10,7 +10,7 @@ use super::pools::{Budget, Held};
 
 /// Something that a host's tenants share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Share {
+pub enum Resource {
     /// Bytes of indexes, memtables and leases. A lone holder gets two thirds.
     Memory,
     /// Connections of clients. A lone holder gets seven eighths.
@@ -19,7 +19,7 @@ pub enum Share {
     Watches,
 }
 
-impl Share {
+impl Resource {
     /// Whether a holder may take more.
     pub fn allows(self, held: u64, free: u64) -> bool {
         self.room(held, free) > 0
@@ -58,7 +58,7 @@ pub struct Usage {
 pub struct Claim {
     budget: Arc<Budget>,
     tenant: Arc<Held>,
-    share: Share,
+    resource: Resource,
 }
 
 impl Claim {
@@ -67,29 +67,29 @@ impl Claim {
     pub(super) fn new(
         budget: Arc<Budget>,
         tenant: Arc<Held>,
-        share: Share,
+        resource: Resource,
         free: impl FnOnce(u64) -> u64,
     ) -> Option<Self> {
-        let [held, all] = [&*tenant, &budget.held].map(|level| level.kept(share).fetch_add(1, SeqCst));
+        let [held, all] = [&*tenant, &budget.held].map(|level| level.kept(resource).fetch_add(1, SeqCst));
         let claim = Self {
             budget,
             tenant,
-            share,
+            resource,
         };
-        share.allows(held, free(all)).then_some(claim)
+        resource.allows(held, free(all)).then_some(claim)
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
         for level in [&*self.tenant, &self.budget.held] {
-            level.kept(self.share).fetch_sub(1, SeqCst);
+            level.kept(self.resource).fetch_sub(1, SeqCst);
         }
     }
 }
 
 impl std::fmt::Debug for Claim {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Claim").field(&self.share).finish()
+        f.debug_tuple("Claim").field(&self.resource).finish()
     }
 }

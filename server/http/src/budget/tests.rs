@@ -168,15 +168,15 @@ fn only_the_largest_holders_are_refused_and_claims_leak_nothing() {
 #[test]
 fn a_holder_that_takes_its_room_is_just_at_its_share() {
     let mut random = StdRng::seed_from_u64(1);
-    for share in [Share::Memory, Share::Connections, Share::Watches].repeat(1_000) {
+    for resource in [Resource::Memory, Resource::Connections, Resource::Watches].repeat(1_000) {
         let (held, free) = (
             random.random_range(0..5_000_u64),
             random.random_range(0..5_000_u64),
         );
-        let room = share.room(held, free);
-        let allows_after = |taken: u64| share.allows(held + taken, free - taken);
-        assert!(!allows_after(room), "{share:?} {held} {free}");
-        assert!(room == 0 || allows_after(room - 1), "{share:?} {held} {free}");
+        let room = resource.room(held, free);
+        let allows_after = |taken: u64| resource.allows(held + taken, free - taken);
+        assert!(!allows_after(room), "{resource:?} {held} {free}");
+        assert!(room == 0 || allows_after(room - 1), "{resource:?} {held} {free}");
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use godwit_http::budget::{Account, Share};
+use godwit_http::budget::{Account, Resource};
 use placement::ClusterVersion;
 
 use crate::host::{Host, Kept, NATIVE_TENANT, keyspace_tenant};
@@ -105,7 +105,7 @@ fn publish(host: &Host, holders: &Holders, accounts: &mut BTreeMap<String, Accou
 fn full(host: &Host, holders: &Holders) -> Vec<(String, u64)> {
     let free = host.stored().claimable_bytes().unwrap_or(u64::MAX);
     let sizes = holders.iter().map(|(tenant, kept)| (tenant, kept.lasting_bytes));
-    let full = sizes.filter(|(_, bytes)| *bytes >= NAMED_BYTES_MIN && !Share::Memory.allows(*bytes, free));
+    let full = sizes.filter(|(_, bytes)| *bytes >= NAMED_BYTES_MIN && !Resource::Memory.allows(*bytes, free));
     let mut full = Vec::from_iter(full.map(|(tenant, bytes)| (tenant.clone(), bytes)));
     full.sort_by_key(|(_, bytes)| Reverse(*bytes));
     full

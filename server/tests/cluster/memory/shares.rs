@@ -36,7 +36,8 @@ async fn folded_keys_that_exceed_the_free_memory_are_deleted_only_in_parts() {
     let entity = entity_with(&client, &shell, 6_000, 5).await;
     shell.run(r#"for it in a b c; do seq -f '{"key": "'$it'%05g", "value": "v"}' 3000; done | g kv import"#);
     until("most keys are folded", || {
-        metric(&monitor, "godwit_folded_replicas") == 2.0 && metric(&monitor, "godwit_index_bytes") < 400_000.0
+        metric(&monitor, "godwit_folded_replicas") == 2.0
+            && metric(&monitor, "godwit_index_bytes") < 400_000.0
     })
     .await;
 
@@ -74,7 +75,9 @@ async fn a_restore_exceeds_the_share_at_which_other_writes_end() {
     let mut is_at_share = async || {
         let put = |number: u32| Action::put(format!("{number:04000}"), "");
         let puts = keys.by_ref().take(50).map(put);
-        let written = hasty.transact(puts.fold(client::Transaction::new(), |all, it| all.then(it))).await;
+        let written = hasty
+            .transact(puts.fold(client::Transaction::new(), |all, it| all.then(it)))
+            .await;
         written.is_err_and(|error| error.to_string().contains("their share"))
     };
     let restored_at_share = async {
@@ -87,7 +90,9 @@ async fn a_restore_exceeds_the_share_at_which_other_writes_end() {
             }
         }
     };
-    tokio::time::timeout(4 * PATIENCE, restored_at_share).await.unwrap();
+    tokio::time::timeout(4 * PATIENCE, restored_at_share)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

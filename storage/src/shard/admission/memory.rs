@@ -202,7 +202,10 @@ impl RangeDeletions {
         let count = self.keys + others;
         DeletedKeys {
             count,
-            bytes: unfolded_bytes(count, self.key_bytes + others * (self.key_bytes / self.keys.max(1))),
+            bytes: unfolded_bytes(
+                count,
+                self.key_bytes + others * (self.key_bytes / self.keys.max(1)),
+            ),
             witness: self.last.clone(),
         }
     }

@@ -22,7 +22,7 @@ use super::{Applied, Effect, Error, Interval, Selection};
 use crate::shard::command::KeyRun;
 use crate::shard::mvcc::listed::{KeyList, Target};
 use crate::shard::mvcc::read::Located;
-use crate::shard::sliced::{Pace, SlicedEntry, short_keys_max, stride};
+use crate::shard::sliced::{SlicedEntry, Stepper, short_keys_max, stride};
 use crate::shard::store::Inner;
 use crate::shard::{ApplyError, Position, ScanOrder, ShardStore};
 use crate::slice::{BYTES_MAX, keys_max};
@@ -67,11 +67,11 @@ impl ShardStore {
         entry: Decoded,
         budget: Budget,
     ) -> SlicedEntry<Vec<Applied>> {
-        let pace = Pace::default();
+        let stepper = Stepper::default();
         let work = self
             .clone()
-            .apply_commands_in_slices(pace.clone(), at, entry, budget);
-        SlicedEntry::new(self, at, pace, work)
+            .apply_commands_in_slices(stepper.clone(), at, entry, budget);
+        SlicedEntry::new(self, at, stepper, work)
     }
 
     /// The commands' operations, and the keys of their ranges and leases as far as that decides [`Self::are_long`].
@@ -107,7 +107,7 @@ impl ShardStore {
 
     async fn apply_commands_in_slices(
         self,
-        pace: Pace,
+        stepper: Stepper,
         at: Position,
         mut entry: Decoded,
         budget: Budget,
@@ -115,7 +115,7 @@ impl ShardStore {
         self.adopt_rules(&entry);
         let mut outcomes = Vec::new();
         for command in std::mem::take(&mut entry.commands) {
-            let effect = self.apply_command_in_slices(&pace, command, budget).await;
+            let effect = self.apply_command_in_slices(&stepper, command, budget).await;
             outcomes.push(self.outcome_of(effect)?);
         }
         self.finish_entry(at, &entry, |_| short_keys_max() as u64);
@@ -124,35 +124,39 @@ impl ShardStore {
 
     async fn apply_command_in_slices(
         &self,
-        pace: &Pace,
+        stepper: &Stepper,
         command: Command,
         budget: Budget,
     ) -> Result<Effect, Error> {
         let (named, walked) = self.visits(std::slice::from_ref(&command));
-        pace.count(named + walked, 0).await;
+        stepper.count(named + walked, 0).await;
         if walked <= short_keys_max() {
             drop(self.cache_compared(std::slice::from_ref(&command)));
             return self.apply_write(self.permitted(command)?, budget);
         }
         match self.permitted(command)? {
             Write::Op(op) => self
-                .execute_in_slices(pace, op, budget)
+                .execute_in_slices(stepper, op, budget)
                 .await
                 .map(Effect::Executed),
             Write::Revoke(revoke) => {
                 let id = revoke.id;
-                self.end_lease_in_slices(pace, id.cast_unsigned(), move |state| state.revoke(id))
+                self.end_lease_in_slices(stepper, id.cast_unsigned(), move |state| state.revoke(id))
                     .await?
             }
-            Write::Load(load) => self.import_in_slices(pace, Loading::new(load)).await,
-            Write::Replay(replay) => self.import_in_slices(pace, Replaying::new(replay)).await,
+            Write::Load(load) => self.import_in_slices(stepper, Loading::new(load)).await,
+            Write::Replay(replay) => self.import_in_slices(stepper, Replaying::new(replay)).await,
             other => self.apply_write(other, budget),
         }
     }
 
-    async fn import_in_slices(&self, pace: &Pace, mut command: impl Import + Send) -> Result<Effect, Error> {
+    async fn import_in_slices(
+        &self,
+        stepper: &Stepper,
+        mut command: impl Import + Send,
+    ) -> Result<Effect, Error> {
         while let Some((items, bytes)) = self.import_stride(&mut command)? {
-            pace.count(items, bytes).await;
+            stepper.count(items, bytes).await;
         }
         Ok(Effect::Done)
     }
@@ -171,13 +175,13 @@ impl ShardStore {
 
     async fn execute_in_slices(
         &self,
-        pace: &Pace,
+        stepper: &Stepper,
         mut op: RequestOp,
         budget: Budget,
     ) -> Result<Selection, Error> {
         self.check_op(&op)?;
         for compare in range_comparisons(&mut op) {
-            self.narrow(pace, compare).await?;
+            self.narrow(stepper, compare).await?;
         }
         let planned = self.plan_now(&op)?;
         let (mut ranges, mut lists) = (Vec::new(), Vec::new());
@@ -185,15 +189,15 @@ impl ShardStore {
         for at in 0..ranges.len() {
             // Deletions may overlap, and a key belongs to the first. No put lies in any of them.
             let target = Target::Range(ranges[at].clone());
-            lists.push(self.list(pace, target, &ranges[..at], u64::MAX).await?);
+            lists.push(self.list(stepper, target, &ranges[..at], u64::MAX).await?);
         }
         let (mut selection, mut wanted) = self.write_listed(planned, lists, budget);
-        self.record_deletions(pace).await?;
+        self.record_deletions(stepper).await?;
         let parts: Vec<&mut Wanted> = wanted.iter_mut().flatten().collect();
         for part in parts {
             while !part.cursor.is_done() && selection.budget.spend(0).is_ok() {
                 self.select_stride(part, &mut selection.budget);
-                pace.count(stride(), 0).await;
+                stepper.count(stride(), 0).await;
             }
         }
         fill(&mut selection.root, &mut wanted.into_iter());
@@ -206,7 +210,7 @@ impl ShardStore {
 
     /// Replaces a comparison by one of a few keys with the same result: the first part of its range in which it fails,
     /// or else the last that has a key.
-    async fn narrow(&self, pace: &Pace, compare: &mut Compare) -> Result<(), Error> {
+    async fn narrow(&self, stepper: &Stepper, compare: &mut Compare) -> Result<(), Error> {
         let mut rest = Some(compare.clone());
         let mut has_key = false;
         while let Some(mut part) = rest.take() {
@@ -218,7 +222,7 @@ impl ShardStore {
                 *compare = part;
             }
             has_key |= keys > 0;
-            pace.count(stride(), bytes).await;
+            stepper.count(stride(), bytes).await;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use crate::shard::machine::{State, begin_batch, finish_batch};
 use crate::shard::mvcc::fresh::DividedRows;
 use crate::shard::mvcc::index::DividedIndex;
 use crate::shard::request_ids::RequestIds;
-use crate::shard::sliced::{Pace, short_keys_max, stride};
+use crate::shard::sliced::{Stepper, short_keys_max, stride};
 use crate::shard::store::Inner;
 use crate::shard::ttl::DividedDeadlines;
 use crate::shard::{ApplyError, Outcome, Position, ShardStore};
@@ -61,7 +61,7 @@ impl ShardStore {
     /// Applies an entry whose `split` [is long](Inner::is_long_split).
     pub(in crate::shard) async fn split_in_slices(
         self,
-        pace: Pace,
+        stepper: Stepper,
         at: Position,
         batch: Batch,
         split: Split,
@@ -74,7 +74,7 @@ impl ShardStore {
             if keys == 0 {
                 break;
             }
-            pace.count(keys, 0).await;
+            stepper.count(keys, 0).await;
         }
         let mut inner = self.shared.write();
         finish_batch(&mut inner.state, at, &batch, &mut outcomes);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Pace, stride};
+use super::{Stepper, stride};
 use crate::shard::command::{Act, Batch, Mutation, Operation, Put};
 use crate::shard::entity::SHARED_REVISION_KEYS_MAX;
 use crate::shard::machine::State;
@@ -17,7 +17,7 @@ use crate::slice::BYTES_MAX;
 
 impl ShardStore {
     /// Prepares the staged keys, if the only mutation of the batch has any. Its lists must be prepared.
-    pub(super) async fn let_arrive(&self, pace: &Pace, alone: &Batch) -> Result<(), ReadError> {
+    pub(super) async fn let_arrive(&self, stepper: &Stepper, alone: &Batch) -> Result<(), ReadError> {
         let Some(mutation) = &alone.mutations[0] else {
             return Ok(());
         };
@@ -25,9 +25,9 @@ impl ShardStore {
         let Some((marker, staged)) = entity.and_then(|it| Some((&it.owner, it.staged.as_ref()?))) else {
             return Ok(());
         };
-        let decoded: Decoded = match self.join_chunks(pace, staged).await? {
+        let decoded: Decoded = match self.join_chunks(stepper, staged).await? {
             Some(encoded) => {
-                let puts = self.decode_staged(pace, Decoder::new(marker, encoded)).await;
+                let puts = self.decode_staged(stepper, Decoder::new(marker, encoded)).await;
                 puts.map(Arc::new).map_err(OutcomeKind::Refused)
             }
             None => Err(CONFLICT),
@@ -46,14 +46,18 @@ impl ShardStore {
             }
             left.extend(self.record_ahead(&rest[..count])?);
             rest = &rest[count..];
-            pace.count(count, bytes).await;
+            stepper.count(count, bytes).await;
         }
         self.shared.write().state.keys.lists.decoded = Some(Ok(Arc::new(left)));
         Ok(())
     }
 
     /// `None` if a chunk has expired, or is none.
-    async fn join_chunks(&self, pace: &Pace, staged: &StagedKeys) -> Result<Option<Vec<u8>>, ReadError> {
+    async fn join_chunks(
+        &self,
+        stepper: &Stepper,
+        staged: &StagedKeys,
+    ) -> Result<Option<Vec<u8>>, ReadError> {
         let keys = Vec::from_iter(staged.keys());
         let mut encoded = Vec::with_capacity(keys.len() * CHUNK_BYTES_MAX + staged.tail.len());
         for key in keys {
@@ -61,20 +65,20 @@ impl ShardStore {
                 return Ok(None);
             };
             encoded.extend_from_slice(&chunk.value);
-            pace.count(1, chunk.value.len()).await;
+            stepper.count(1, chunk.value.len()).await;
         }
         encoded.extend_from_slice(&staged.tail);
         Ok(Some(encoded))
     }
 
-    async fn decode_staged(&self, pace: &Pace, mut decoder: Decoder) -> Result<Vec<Put>, Refusal> {
+    async fn decode_staged(&self, stepper: &Stepper, mut decoder: Decoder) -> Result<Vec<Put>, Refusal> {
         while let Some(bytes) = decoder.advance()? {
-            pace.count(1, bytes).await;
+            stepper.count(1, bytes).await;
         }
         let puts = decoder.into_puts();
         for part in puts.chunks(stride()) {
             self.shared.read().state.check_staged(part)?;
-            pace.count(part.len(), 0).await;
+            stepper.count(part.len(), 0).await;
         }
         Ok(puts)
     }

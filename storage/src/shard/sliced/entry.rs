@@ -26,26 +26,26 @@ pub struct SlicedEntry<T> {
     store: ShardStore,
     /// `None` once it has begun.
     at: Option<Position>,
-    pace: Pace,
+    stepper: Stepper,
     work: Pin<Box<dyn Future<Output = Result<T, ApplyError>> + Send>>,
 }
 
 /// The slice of the step that is running.
 #[derive(Clone, Default)]
-pub(in crate::shard) struct Pace(Arc<Mutex<Slice>>);
+pub(in crate::shard) struct Stepper(Arc<Mutex<Slice>>);
 
 impl<T> SlicedEntry<T> {
-    /// `work` pauses through `pace` only, and sets the applied position when it ends.
+    /// `work` pauses through `stepper` only, and sets the applied position when it ends.
     pub(in crate::shard) fn new(
         store: &ShardStore,
         at: Position,
-        pace: Pace,
+        stepper: Stepper,
         work: impl Future<Output = Result<T, ApplyError>> + Send + 'static,
     ) -> Self {
         Self {
             store: store.clone(),
             at: Some(at),
-            pace,
+            stepper,
             work: Box::pin(work),
         }
     }
@@ -60,9 +60,9 @@ impl<T> SlicedEntry<T> {
             }
             shared.write().is_amid_entry = true;
         }
-        std::mem::swap(slice, &mut *self.pace.slice());
+        std::mem::swap(slice, &mut *self.stepper.slice());
         let polled = cached::blocking(|| self.work.as_mut().poll(&mut Context::from_waker(Waker::noop())));
-        std::mem::swap(slice, &mut *self.pace.slice());
+        std::mem::swap(slice, &mut *self.stepper.slice());
         let Poll::Ready(result) = polled else {
             return ControlFlow::Continue(());
         };
@@ -85,7 +85,7 @@ impl<T> SlicedEntry<T> {
     }
 }
 
-impl Pace {
+impl Stepper {
     /// Counts what was just visited, and ends the step if its slice is spent.
     pub(in crate::shard) async fn count(&self, keys: usize, bytes: usize) {
         self.slice().visit_many(keys, bytes);

@@ -1,6 +1,6 @@
 //! The slices of a deletion: listing its keys before it takes effect, and recording their tombstones afterwards.
 
-use super::{Pace, stride};
+use super::{Stepper, stride};
 use crate::shard::command::KeyRun;
 use crate::shard::machine::State;
 use crate::shard::mvcc::folded::Fetched;
@@ -16,7 +16,7 @@ impl ShardStore {
     /// Lists the keys of `target` that lie outside `except`. The list is incomplete if it has more than `keys_max`.
     pub(in crate::shard) async fn list(
         &self,
-        pace: &Pace,
+        stepper: &Stepper,
         target: Target,
         except: &[KeyRun],
         keys_max: u64,
@@ -24,7 +24,7 @@ impl ShardStore {
         let (mut list, mut below) = (KeyList::new(target), None);
         loop {
             let (bytes, next) = self.list_stride(&mut list, below, except)?;
-            pace.count(stride(), bytes).await;
+            stepper.count(stride(), bytes).await;
             below = next;
             if below.is_none() || list.count() > keys_max {
                 list.close_piece();
@@ -34,13 +34,13 @@ impl ShardStore {
     }
 
     /// Records the tombstones of all listed deletions.
-    pub(in crate::shard) async fn record_deletions(&self, pace: &Pace) -> Result<(), ReadError> {
+    pub(in crate::shard) async fn record_deletions(&self, stepper: &Stepper) -> Result<(), ReadError> {
         loop {
             let keys = self.record_stride()?;
             if keys == 0 {
                 return Ok(());
             }
-            pace.count(keys, 0).await;
+            stepper.count(keys, 0).await;
         }
     }
 

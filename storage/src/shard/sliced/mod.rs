@@ -17,5 +17,5 @@ mod native;
 mod scans;
 
 pub use entry::SlicedEntry;
-pub(super) use entry::{Pace, short_keys_max, stride};
+pub(super) use entry::{Stepper, short_keys_max, stride};
 pub(crate) use scans::DeferredScans;

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{DeferredScans, Pace, SlicedEntry, short_keys_max, stride};
+use super::{DeferredScans, SlicedEntry, Stepper, short_keys_max, stride};
 use crate::shard::command::{Act, Action, Batch, EndedLease, Mutation, Operation, decode_batch};
 use crate::shard::intents::{Part, ReadSpan, StepKind, StepOutcome};
 use crate::shard::machine::{State, begin_batch, done, finish_batch};
@@ -66,18 +66,18 @@ impl ShardStore {
         batch: Batch,
         results: Results,
     ) -> SlicedEntry<Vec<Outcome>> {
-        let pace = Pace::default();
+        let stepper = Stepper::default();
         if let Some(split) = batch.split.clone() {
-            let work = self.clone().split_in_slices(pace.clone(), at, batch, split);
-            return SlicedEntry::new(self, at, pace, work);
+            let work = self.clone().split_in_slices(stepper.clone(), at, batch, split);
+            return SlicedEntry::new(self, at, stepper, work);
         }
-        let work = self.clone().apply_in_slices(pace.clone(), at, batch, results);
-        SlicedEntry::new(self, at, pace, work)
+        let work = self.clone().apply_in_slices(stepper.clone(), at, batch, results);
+        SlicedEntry::new(self, at, stepper, work)
     }
 
     async fn apply_in_slices(
         self,
-        pace: Pace,
+        stepper: Stepper,
         at: Position,
         mut batch: Batch,
         mut results: Results,
@@ -85,13 +85,13 @@ impl ShardStore {
         begin_batch(&mut self.shared.write().state, at, &batch);
         let mut outcomes = Vec::new();
         for mutation in std::mem::take(&mut batch.mutations) {
-            let mut outcome = self.mutate_in_slices(&pace, mutation, results).await?;
+            let mut outcome = self.mutate_in_slices(&stepper, mutation, results).await?;
             results.charge(&mut outcome);
             outcomes.push(outcome);
         }
         let mut has_ended: Option<bool> = None;
         for lease in std::mem::take(&mut batch.ended_leases) {
-            has_ended = has_ended.max(Some(self.expire_in_slices(&pace, lease).await?));
+            has_ended = has_ended.max(Some(self.expire_in_slices(&stepper, lease).await?));
         }
         let mut fetched = Fetched::default();
         self.read_compared(&batch, &mut fetched)?;
@@ -106,7 +106,7 @@ impl ShardStore {
 
     async fn mutate_in_slices(
         &self,
-        pace: &Pace,
+        stepper: &Stepper,
         mutation: Option<Mutation>,
         results: Results,
     ) -> Result<Outcome, ReadError> {
@@ -116,14 +116,14 @@ impl ShardStore {
         };
         let mut lists = Vec::new();
         for (target, keys_max) in self.deletable(&alone)? {
-            let list = self.list(pace, target, &[], keys_max).await?;
+            let list = self.list(stepper, target, &[], keys_max).await?;
             if list.count() <= keys_max {
                 lists.push(list);
             }
         }
         let mut validated = Vec::new();
         for read in self.ranges_to_validate(&alone) {
-            let is_unchanged = self.validate_in_slices(pace, &read).await;
+            let is_unchanged = self.validate_in_slices(stepper, &read).await;
             validated.push((read, is_unchanged));
             if !is_unchanged {
                 break;
@@ -131,7 +131,7 @@ impl ShardStore {
         }
         self.shared.write().state.keys.lists.validated = validated;
         self.shared.write().state.keys.lists.prepared = lists;
-        self.let_arrive(pace, &alone).await?;
+        self.let_arrive(stepper, &alone).await?;
         // Each of them ends in slices of its own, if the resolution is executed.
         let ending = match alone.operations().any(resolves) {
             true => std::mem::take(&mut self.shared.write().state.intents.ending),
@@ -139,20 +139,20 @@ impl ShardStore {
         };
         let (mut outcome, located, deferred) = self.mutate(&alone, results)?;
         let named = alone.operations().flat_map(acts_of).count();
-        pace.count(named, 0).await;
-        self.record_deletions(pace).await?;
+        stepper.count(named, 0).await;
+        self.record_deletions(stepper).await?;
         self.read_answer(&mut outcome, located.into_iter())?;
         if let Some(deferred) = deferred {
-            self.select_scans(pace, deferred, &mut outcome).await?;
+            self.select_scans(stepper, deferred, &mut outcome).await?;
         }
-        self.end_after_resolution(pace, ending, &mut outcome).await?;
+        self.end_after_resolution(stepper, ending, &mut outcome).await?;
         Ok(outcome)
     }
 
     /// Does the rest of a [`StepKind::Resolve`], for the leases that waited for locks.
     async fn end_after_resolution(
         &self,
-        pace: &Pace,
+        stepper: &Stepper,
         ending: BTreeMap<u64, u64>,
         outcome: &mut Outcome,
     ) -> Result<(), ReadError> {
@@ -164,7 +164,8 @@ impl ShardStore {
             return Ok(());
         }
         for (id, renewals) in ending {
-            self.expire_in_slices(pace, EndedLease { id, renewals }).await?;
+            self.expire_in_slices(stepper, EndedLease { id, renewals })
+                .await?;
             if self.revision() != outcome.revision {
                 (outcome.kind, outcome.revision) = (OutcomeKind::Step(StepOutcome::Done), self.revision());
             }
@@ -178,11 +179,11 @@ impl ShardStore {
         Vec::from_iter(ranges_read(alone).filter(|_| !has_obstacle).cloned())
     }
 
-    async fn validate_in_slices(&self, pace: &Pace, read: &ReadSpan) -> bool {
+    async fn validate_in_slices(&self, stepper: &Stepper, read: &ReadSpan) -> bool {
         let mut from = read.start.clone();
         loop {
             let (flow, keys) = self.validate_stride(read, &from);
-            pace.count(keys, 0).await;
+            stepper.count(keys, 0).await;
             match flow {
                 ControlFlow::Break(is_unchanged) => return is_unchanged,
                 ControlFlow::Continue(next) => from = next,
@@ -235,24 +236,24 @@ impl ShardStore {
         Ok(answered)
     }
 
-    async fn expire_in_slices(&self, pace: &Pace, lease: EndedLease) -> Result<bool, ReadError> {
+    async fn expire_in_slices(&self, stepper: &Stepper, lease: EndedLease) -> Result<bool, ReadError> {
         let expire = move |state: &mut State| state.expire_lease(lease.id, lease.renewals);
         let is_locked = self.shared.read().state.is_lease_locked(lease.id);
         if is_locked {
-            pace.count(stride(), 0).await;
+            stepper.count(stride(), 0).await;
             return Ok(expire(&mut self.shared.write().state));
         }
-        self.end_lease_in_slices(pace, lease.id, expire).await
+        self.end_lease_in_slices(stepper, lease.id, expire).await
     }
 
     /// Calls `end`, which may end the lease and must change no other key.
     pub(in crate::shard) async fn end_lease_in_slices<T>(
         &self,
-        pace: &Pace,
+        stepper: &Stepper,
         lease: u64,
         end: impl FnOnce(&mut State) -> T,
     ) -> Result<T, ReadError> {
-        let list = self.list(pace, Target::Lease(lease), &[], u64::MAX).await?;
+        let list = self.list(stepper, Target::Lease(lease), &[], u64::MAX).await?;
         let (result, _unused) = self.change_with(&mut Fetched::default(), |inner| {
             inner.state.keys.lists.prepared = vec![list];
             (
@@ -260,7 +261,7 @@ impl ShardStore {
                 std::mem::take(&mut inner.state.keys.lists.prepared),
             )
         })?;
-        self.record_deletions(pace).await?;
+        self.record_deletions(stepper).await?;
         Ok(result)
     }
 

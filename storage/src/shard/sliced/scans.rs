@@ -3,7 +3,7 @@
 //! A list changes a key at most once. So a scan saw the keys that earlier actions put as they are now, none that they
 //! delete, and all others as they were before the transaction.
 
-use super::{Pace, stride};
+use super::{Stepper, stride};
 use crate::shard::command::{Act, KeyRun, Scan};
 use crate::shard::{Acted, KeyValue, Outcome, OutcomeKind, ReadError, ShardStore};
 use crate::slice::BYTES_MAX;
@@ -23,7 +23,7 @@ impl ShardStore {
     /// Puts in the results of the scans, with their values.
     pub(super) async fn select_scans(
         &self,
-        pace: &Pace,
+        stepper: &Stepper,
         mut deferred: DeferredScans,
         outcome: &mut Outcome,
     ) -> Result<(), ReadError> {
@@ -42,7 +42,9 @@ impl ShardStore {
                 Act::Scan(scan) => {
                     written.sort_by(|one, other| one.0.start.cmp(&other.0.start));
                     let parts = parts_of(&act.keys(), &written, deferred.before);
-                    *result = self.select_scan(pace, scan, parts, &mut deferred.bytes).await?;
+                    *result = self
+                        .select_scan(stepper, scan, parts, &mut deferred.bytes)
+                        .await?;
                 }
                 Act::Put(_) => written.push((act.keys(), Some(now))),
                 Act::Delete(_) | Act::DeleteRange(_) => written.push((act.keys(), None)),
@@ -53,7 +55,7 @@ impl ShardStore {
 
     async fn select_scan(
         &self,
-        pace: &Pace,
+        stepper: &Stepper,
         scan: &Scan,
         parts: Vec<(KeyRun, u64)>,
         bytes: &mut u64,
@@ -67,7 +69,7 @@ impl ShardStore {
                 let bytes_max = (*bytes).min(BYTES_MAX as u64) as usize;
                 let page = self.scan_at(&start, span.limit(), wanted, bytes_max, revision)?;
                 let page_bytes: usize = page.pairs.iter().map(size).sum();
-                pace.count(page.pairs.len(), page_bytes).await;
+                stepper.count(page.pairs.len(), page_bytes).await;
                 for pair in page.pairs {
                     let (true, Some(left)) = (pairs.len() < limit, bytes.checked_sub(size(&pair) as u64))
                     else {

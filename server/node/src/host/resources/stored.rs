@@ -2,7 +2,7 @@
 //!
 //! A holder is one keyspace, or all native shards together, since native keys have no owner. It holds its indexes, leases
 //! and memtables as last measured, and the writes that were admitted since the process's memory was last sampled. What is
-//! free is the distance to NOMEMORY. [`Share::Memory`] compares the two, for this host and for each voter that has
+//! free is the distance to NOMEMORY. [`Resource::Memory`] compares the two, for this host and for each voter that has
 //! reported little room.
 //!
 //! Before cluster version 9 only the admitted writes count, which still keeps a burst from overshooting the limit unseen.
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use godwit_control::proto::Headroom;
-use godwit_http::budget::Share;
+use godwit_http::budget::Resource;
 use placement::{HostId, ShardId};
 
 use super::space::NOTICE_LIFE;
@@ -167,13 +167,13 @@ impl Stored {
     /// The size below which a holder that is at its share with `held` bytes gets more again. What it gives up is free then.
     pub(crate) fn target_bytes(&self, held: u64) -> u64 {
         let both = held + self.claimable_bytes.load(Relaxed);
-        Share::Memory.room(0, both - both / MARGIN_PART)
+        Resource::Memory.room(0, both - both / MARGIN_PART)
     }
 
     /// What the neighbours must know, from when a holder is well on its way to its share. That leaves time for the notice.
     pub(crate) fn headroom(&self) -> Option<Headroom> {
         let (free_bytes, largest) = (self.claimable_bytes()?, self.largest_bytes.load(Relaxed));
-        (largest > 0 && !Share::Memory.allows(largest, free_bytes / 2)).then(|| Headroom {
+        (largest > 0 && !Resource::Memory.allows(largest, free_bytes / 2)).then(|| Headroom {
             free_bytes,
             native_bytes: self.native.kept().lasting_bytes,
             is_native_index_large: self.is_native_index_large.load(Relaxed),
@@ -220,7 +220,7 @@ impl Stored {
     pub(super) fn deletion_bytes_max(&self) -> u64 {
         let unsaved_bytes = self.native.kept().unsaved_bytes;
         let free = self.claimable_bytes();
-        free.map_or(u64::MAX, |free| Share::Memory.room(0, free + unsaved_bytes))
+        free.map_or(u64::MAX, |free| Resource::Memory.room(0, free + unsaved_bytes))
     }
 
     /// Sets memory aside for a deletion of native keys, if it and the others together fit into a share of what is free.
@@ -239,7 +239,7 @@ impl Stored {
         self.admit(here, &[], None, Growth::Deletion(0))?;
         let reserved: u64 = deletions.values().map(|(_, bytes)| bytes).sum();
         let free = free.saturating_sub(self.admitted_bytes.load(Relaxed));
-        if reserved.saturating_add(bytes) > Share::Memory.room(0, free) {
+        if reserved.saturating_add(bytes) > Resource::Memory.room(0, free) {
             return Err(Shortage::Share(here.0));
         }
         let number = self.reservations.fetch_add(1, Relaxed);
@@ -318,11 +318,11 @@ impl Stored {
 
 /// What a holder may still take on `host`, after it was admitted `own` bytes and all holders `all`.
 fn room(host: HostId, kept: Kept, (own, all): (u64, u64), free: u64) -> Result<u64, Shortage> {
-    if kept.lasting_bytes > 0 && !Share::Memory.allows(kept.lasting_bytes, free) {
+    if kept.lasting_bytes > 0 && !Resource::Memory.allows(kept.lasting_bytes, free) {
         return Err(Shortage::Share(host.0));
     }
     let held = kept.lasting_bytes + kept.unsaved_bytes + own;
-    match Share::Memory.room(held, free.saturating_sub(all)) {
+    match Resource::Memory.room(held, free.saturating_sub(all)) {
         0 => Err(Shortage::Burst(host.0)),
         bytes => Ok(bytes),
     }

@@ -72,7 +72,8 @@ async fn count_in_turns(host: Host, local: LocalShard, mut part: Part, mut count
     let (bytes, keys) = match counted {
         // The count has ended early, so it must not be judged again when more may be free.
         Some(Ok((bytes, _))) if bytes > bytes_max => {
-            return part.answer(|request| reply::error(request.id, Code::TooLarge, too_large(&host, bytes_max)));
+            return part
+                .answer(|request| reply::error(request.id, Code::TooLarge, too_large(&host, bytes_max)));
         }
         Some(Ok(counted)) => counted,
         Some(Err(error)) => return part.answer(|request| reply::read_failed(request.id, &error)),

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use bytesize::ByteSize;
 use client::proto::Alarm;
-use godwit_http::budget::{Share, Usage};
+use godwit_http::budget::{Resource, Usage};
 use placement::ClusterVersion;
 
 use crate::host::{AlarmKind, Host};
@@ -24,19 +24,19 @@ pub(super) fn alarm(host: &Host) -> Option<Alarm> {
     }));
     let (usage, watches_max) = (host.budget().usage(), host.watches_max());
     let free = host.connections().free() as u64;
-    for (tenant, count) in at_share(&usage, Share::Connections, |it| it.connections, free) {
+    for (tenant, count) in at_share(&usage, Resource::Connections, |it| it.connections, free) {
         details.push(format!("{tenant}: {count} connections, and {free} are left"));
     }
     let free = watches_max.saturating_sub(host.budget().watches());
-    for (tenant, count) in at_share(&usage, Share::Watches, |it| it.watches, free) {
+    for (tenant, count) in at_share(&usage, Resource::Watches, |it| it.watches, free) {
         details.push(format!("{tenant}: {count} watches, and {free} are left"));
     }
     (!details.is_empty()).then(|| AlarmKind::Share.at(host.id(), details.join("; ")))
 }
 
-fn at_share(usage: &[Usage], share: Share, held: fn(&Usage) -> u64, free: u64) -> Vec<(&str, u64)> {
+fn at_share(usage: &[Usage], resource: Resource, held: fn(&Usage) -> u64, free: u64) -> Vec<(&str, u64)> {
     let counts = usage.iter().map(|it| (it.tenant.as_str(), held(it)));
-    let mut full = Vec::from_iter(counts.filter(|(_, count)| *count > 0 && !share.allows(*count, free)));
+    let mut full = Vec::from_iter(counts.filter(|(_, count)| *count > 0 && !resource.allows(*count, free)));
     full.sort_by_key(|(_, count)| Reverse(*count));
     full.truncate(NAMED_MAX);
     full
