@@ -109,6 +109,7 @@ def test_each_write_through_the_client_is_refused_by_name(db: Client) -> None:
     calls: list[tuple[str, Callable[[], object]]] = [
         ("put", lambda: db.put("a", "")),
         ("add", lambda: db.add("a")),
+        ("append", lambda: db.append("a", "")),
         ("delete", lambda: db.delete("a")),
         ("txn", lambda: db.txn(pb.TxnRequest(failure=[pb.Operation(put=pb.PutRequest(key=b"a"))]))),
         ("transact", lambda: db.transact(lambda tx: None)),
@@ -120,6 +121,7 @@ def test_each_write_through_the_client_is_refused_by_name(db: Client) -> None:
         ("proclaim", lambda: db.proclaim(Lock(b"a", 1), "")),
         ("put", lambda: ann.put("a", "")),
         ("add", lambda: ann.add("a")),
+        ("append", lambda: ann.append("a", "")),
         ("delete", lambda: ann.delete("a")),
         ("delete_range", ann.delete_range),
         ("create", ann.create),

@@ -32,6 +32,8 @@ const NUMBERS_PER_MS: u64 = 1 << 16;
 const CLOCK_MS_MAX: u64 = 1 << 46;
 /// A number from outside counts only if it is at most a hundred years ahead, so that no client can use them up either.
 const AHEAD_MAX: u64 = super::ttl::TTL_MS_MAX * NUMBERS_PER_MS;
+/// What a forced recovery skips: about a minute of the clock.
+const LOST_NUMBERS: u64 = 1 << 32;
 
 /// Makes a put an append. Wire-identical to `godwit.v1.Append`.
 #[derive(Clone, PartialEq, Message)]
@@ -162,6 +164,13 @@ impl State {
     pub(super) fn raise_append_floor(&mut self, number: u64) {
         if self.rules >= Rules::V9 && number <= self.clock_number() + AHEAD_MAX {
             self.append_floor = self.append_floor.max(number);
+        }
+    }
+
+    /// After a forced recovery: readers may have seen keys that are lost, and would miss new ones below those.
+    pub(super) fn skip_lost_appends(&mut self) {
+        if self.append_floor > 0 {
+            self.append_floor = self.next_number() + LOST_NUMBERS;
         }
     }
 

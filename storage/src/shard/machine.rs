@@ -837,6 +837,7 @@ impl State {
             return self.refused(Refusal::Invalid);
         }
         self.range.r#gen = new_group.r#gen;
+        self.skip_lost_appends();
         self.revision = revision;
         self.retention.forget(self.revision);
         self.executed(done(true))

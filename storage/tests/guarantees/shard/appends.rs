@@ -138,6 +138,15 @@ fn numbers_rise_and_are_replayed_after_a_restart_with_a_clock_that_went_back() {
         run(&store, transaction(vec![append("q/", b"")])).append_number,
         number + 3
     );
+    let recovery = storage::shard::NewGroup {
+        r#gen: store.generation() + 1,
+        ..Default::default()
+    };
+    enter(&store, storage::shard::encode_new_group(recovery));
+    assert!(
+        store.append_floor() > number + 1_000_000,
+        "lost appends may have been read"
+    );
 }
 
 #[test]
