@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use client::entity::{Entity, EntityError, EntityTransaction};
 use client::{Action, Client, KeyRange, MutationError, WatchError, WatchOptions};
+use godwit_plain::proto::store_client::StoreClient;
+use godwit_plain::proto::{EntityGetRequest, EntityScanRequest};
 
 use crate::command_line::Shell;
 use crate::folds::{FOLDING, metric};
 use crate::harness::{Cluster, PATIENCE, eventually, until};
+use crate::monitoring::samples;
 
 async fn entity_with(client: &Client, shell: &Shell, keys: usize, key_bytes: usize) -> Entity {
     shell.run("g collection create users");
@@ -57,6 +60,89 @@ async fn folded_keys_that_exceed_the_free_memory_are_deleted_only_in_parts() {
     assert_eq!(shell.json("g kv delete --prefix a --json")["deleted"], 3_000);
     assert_eq!(client.count(KeyRange::prefix("a")).await.unwrap(), 0);
     assert_eq!(client.count(KeyRange::prefix("b")).await.unwrap(), 3_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_must_fit_a_folded_voter_although_the_home_is_whole() {
+    let mut cluster = Cluster::processes(3);
+    for host in &mut cluster.hosts {
+        let whole = FOLDING.into_iter().filter(|it| !it.starts_with("index."));
+        host.settings = whole
+            .chain(["balancer.enabled=false"])
+            .map(str::to_owned)
+            .collect();
+    }
+    cluster.hosts[2].settings.push("index.bytes_max=1".to_owned());
+    let monitor = cluster.hosts[2].monitor();
+    cluster.launch().await;
+    let (client, shell) = (cluster.client().await, Shell::new(&cluster.addresses()[..2]));
+    let entity = entity_with(&client, &shell, 6_000, 5).await;
+    until("one voter has folded the keys", || {
+        metric(&monitor, "godwit_folded_replicas") >= 1.0
+            && metric(&monitor, "godwit_index_bytes") < 200_000.0
+    })
+    .await;
+
+    let small = &mut cluster.hosts[2];
+    small.kill();
+    small.settings.push("limits.memory_bytes_max=12MiB".to_owned());
+    shell.run("retry g kv get --entity users/ann 00001");
+    small.start("");
+    // A comparison that fails keeps the keys, should the voter not answer in time.
+    let guarded = EntityTransaction::new()
+        .when_in(&entity, client::Compare::exists("absent"))
+        .then_in(&entity, Action::delete_range(KeyRange::all()));
+    eventually("the small voter refuses", || async {
+        match client.transact_entities(guarded.clone()).await {
+            Err(EntityError::Write(MutationError::TooLarge { message })) if message.contains("has free") => {
+                Ok(())
+            }
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    cluster.hosts[2].kill();
+    eventually("a voter that is down is passed over", || async {
+        entity
+            .delete_range(KeyRange::all())
+            .await
+            .map_err(|error| error.to_string())
+    })
+    .await;
+    assert_eq!(entity.count(KeyRange::all()).await.unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_of_an_entity_have_room_before_they_have_an_answer() {
+    let mut cluster = Cluster::processes(3);
+    let monitor = cluster.hosts[0].monitor();
+    cluster.launch().await;
+    let (client, shell) = (cluster.client().await, Shell::new(&cluster.addresses()));
+    entity_with(&client, &shell, 0, 0).await;
+    let address = format!("http://{}", cluster.hosts[0].address);
+    let mut getter = StoreClient::connect(address).await.unwrap();
+    let mut scanner = getter.clone();
+    cluster.hosts[1..].iter_mut().for_each(|host| host.kill());
+    let get = EntityGetRequest {
+        entity: "users/ann".to_owned(),
+        key: "k".into(),
+        ..Default::default()
+    };
+    let scan = EntityScanRequest {
+        entity: "users/ann".to_owned(),
+        ..Default::default()
+    };
+    let getting = tokio::spawn(async move { while getter.entity_get(get.clone()).await.is_err() {} });
+    let scanning = tokio::spawn(async move { while scanner.entity_scan(scan.clone()).await.is_err() {} });
+    until("both have reserved", || {
+        let reserved =
+            |name: &str| name.starts_with("godwit_memory_reserved_bytes") && name.contains("response");
+        let mut samples = samples(&monitor).into_iter();
+        samples.any(|(name, bytes)| reserved(&name) && bytes > 1_200_000.0)
+    })
+    .await;
+    getting.abort();
+    scanning.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]

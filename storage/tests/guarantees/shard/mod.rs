@@ -24,6 +24,7 @@ mod scripts;
 mod scrub;
 mod sliced_entries;
 mod sliced_reads;
+mod sliced_work;
 mod snapshot;
 mod splits;
 mod store;

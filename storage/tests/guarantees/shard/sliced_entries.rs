@@ -25,13 +25,13 @@ use super::support::*;
 
 const PATH: &str = "/shard";
 
-struct Replica {
-    disk: Arc<SimDisk>,
-    store: ShardStore,
+pub(super) struct Replica {
+    pub(super) disk: Arc<SimDisk>,
+    pub(super) store: ShardStore,
 }
 
 impl Replica {
-    fn new(limits: Limits) -> Self {
+    pub(super) fn new(limits: Limits) -> Self {
         let disk = Arc::new(SimDisk::new(1));
         let identity = ShardIdentity {
             start: Bytes::new(),
@@ -48,7 +48,7 @@ impl Replica {
     }
 
     /// Loses the power, and replays `log` from the last checkpoint.
-    fn crash(self, log: &[Bytes], replay: impl Fn(&ShardStore, u64, &Bytes)) -> Self {
+    pub(super) fn crash(self, log: &[Bytes], replay: impl Fn(&ShardStore, u64, &Bytes)) -> Self {
         let Self { disk, store } = self;
         disk.crash();
         drop(store);
@@ -61,7 +61,7 @@ impl Replica {
     }
 }
 
-fn changes(store: &ShardStore, after: u64, through: u64) -> Vec<KeyValue> {
+pub(super) fn changes(store: &ShardStore, after: u64, through: u64) -> Vec<KeyValue> {
     let query = ChangeQuery {
         after,
         start: b"",
@@ -79,7 +79,7 @@ fn changes(store: &ShardStore, after: u64, through: u64) -> Vec<KeyValue> {
 }
 
 /// The entries of one kind of shard, and what its clients see.
-trait Kind {
+pub(super) trait Kind {
     type Response: PartialEq + Debug;
     type Outcomes;
 
@@ -92,7 +92,7 @@ trait Kind {
 }
 
 /// Returns the number of pauses at which a reader was compared.
-fn compare<K: Kind>(seed: u64, limits: Limits, mut kind: K, entries: u64) -> u64 {
+pub(super) fn compare<K: Kind>(seed: u64, limits: Limits, mut kind: K, entries: u64) -> u64 {
     println!("seed {seed}");
     let (whole, mut replica) = (Replica::new(limits).store, Replica::new(limits));
     let (mut chance, mut log, mut compared) = (SplitMix64::new(seed), Vec::new(), 0);
@@ -167,7 +167,7 @@ fn compare<K: Kind>(seed: u64, limits: Limits, mut kind: K, entries: u64) -> u64
     compared
 }
 
-struct Native(Entries);
+pub(super) struct Native(Entries);
 
 impl Kind for Native {
     type Response = Self::Outcomes;
@@ -213,21 +213,21 @@ impl Kind for Native {
     }
 }
 
-fn destruction(marker: &'static str) -> Act {
+pub(super) fn destruction(marker: &'static str) -> Act {
     Act::DeleteRange(DeleteRange {
         start: marker.into(),
         end: format!("{marker}\x01").into(),
     })
 }
 
-fn transaction(then: Vec<storage::shard::command::Action>) -> Operation {
+pub(super) fn transaction(then: Vec<storage::shard::command::Action>) -> Operation {
     Operation::Transaction(Transaction {
         then,
         ..Transaction::default()
     })
 }
 
-struct Keyspace(SplitMix64);
+pub(super) struct Keyspace(SplitMix64);
 
 impl Keyspace {
     fn key(&mut self) -> Bytes {
@@ -324,7 +324,7 @@ fn request_op(request: Request) -> pb::RequestOp {
     }
 }
 
-fn entry_of(writes: impl Iterator<Item = Write>) -> Bytes {
+pub(super) fn entry_of(writes: impl Iterator<Item = Write>) -> Bytes {
     let commands = writes.map(|write| pb::Command {
         write: Some(write),
         ..Default::default()
