@@ -567,6 +567,11 @@ impl Migration {
         self.state == MigrationState::Proposed && origin < self.origin && !ends_move
     }
 
+    /// Whether it is a copy that only evens out the hosts.
+    pub(crate) fn is_balancing(&self) -> bool {
+        self.kind.copies() && self.origin == Origin::Balance && self.reasons.policy != crate::REACTIVE_POLICY
+    }
+
     /// The other shard of a split or a merge.
     pub fn other_shard(&self) -> Option<ShardId> {
         let made = self.split.as_ref().map(|split| split.shard);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::fact::Fact;
-use crate::{CollectionError, Collections, HostId, KeyRange, Placement, Region, SHARDS_MAX, Shard};
+use crate::{CollectionError, Collections, HostId, KeyRange, MigrationId, MigrationState, Placement, Region, SHARDS_MAX, Shard};
 
 /// Of all collections together. Each splits its slot twice.
 pub const OWN_SHARDS_MAX: usize = 256;
@@ -90,6 +90,16 @@ impl Placement {
                 && self.is_in_place(shard)
                 && !self.may_gather(shard)
         })
+    }
+
+    /// The copy for balance that an entity on its way waits for. A shard has one migration at a time, and these can
+    /// take minutes.
+    pub fn obstacle_to(&self, own: &OwnShard) -> Option<MigrationId> {
+        let marker = own.is_on_its_way.then(|| own.range().start)?;
+        let shard = self.native_shards().find(|shard| shard.range.contains(&marker))?;
+        let active = self.migration(shard.active?)?;
+        let may_take_long = matches!(active.state, MigrationState::Proposed | MigrationState::Adding | MigrationState::CatchingUp);
+        (may_take_long && active.is_balancing()).then_some(active.id)
     }
 
     /// The region of an entity's shard that is on its way, if less than a majority of its voters is there.

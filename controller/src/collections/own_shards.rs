@@ -55,6 +55,12 @@ impl Collections {
         if change.is_none() && own.is_on_its_way && self.term.state().has_arrived(own) {
             change = Some(OwnShardChange::Arrive);
         }
+        let obstacle = self.term.state().obstacle_to(own);
+        if let Some(migration) = obstacle {
+            tracing::info!(%migration, "cancelling a copy for balance, since an entity in the shard is moving");
+            let now_ms = self.term.now_ms();
+            self.term.write(&placement::Command::Cancel { migration, now_ms }).await;
+        }
         if let Some(change) = change {
             self.change_own_shard(&own.collection, own.slot, &own.id, change)
                 .await;

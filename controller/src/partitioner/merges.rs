@@ -207,7 +207,7 @@ impl MergeCause {
         match self {
             Self::KeptTogether => ("together", "a rule keeps their prefix in one shard"),
             Self::Needless => ("rejoin", "the split between them has gained nothing for a day"),
-            Self::Released => ("entity", "an entity has given up its own shard"),
+            Self::Released => ("entity", "an entity no longer needs its own shard"),
             Self::Small => ("size", "together they hold less than shards.bytes_min"),
         }
     }

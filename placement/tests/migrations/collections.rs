@@ -150,6 +150,27 @@ fn an_entitys_own_shard_follows_its_region_within_the_rules() {
 }
 
 #[test]
+fn a_copy_for_balance_gives_way_to_an_entity_on_its_way() {
+    use placement::OwnShardChange::{Reserve, Send};
+    let mut cluster = Cluster::with_users(6);
+    let slot = cluster.slot_shard(0);
+    // Hosts 1 and 2 share a region, and so on.
+    let (from, host) = slot.voters().find(|(_, host)| Some(*host) != slot.home_host()).unwrap();
+    let to = HostId(if host.0 % 2 == 0 { host.0 - 1 } else { host.0 + 1 });
+    let kind = ProposalKind::Move { from, to, take_home: false };
+    cluster.offer(slot.id, kind, Origin::Balance).unwrap();
+    let migration = cluster.placement.shard(slot.id).unwrap().active;
+    let obstacles = [Reserve, Send(1)].map(|change| {
+        let (name, id, now_ms) = ("users".into(), "acme".into(), cluster.now_ms);
+        let change = CollectionChange::OwnShard { name, slot: 0, id, change };
+        cluster.apply(Command::ChangeCollection { change, now_ms });
+        let own = cluster.placement.own_shards().next().unwrap();
+        cluster.placement.obstacle_to(own)
+    });
+    assert_eq!(obstacles, [None, Some(migration.unwrap())]);
+}
+
+#[test]
 fn nothing_undoes_a_slot_or_divides_an_entity() {
     let mut cluster = Cluster::with_users(6);
     let (first, next) = (cluster.slot_shard(0), cluster.slot_shard(1).id);

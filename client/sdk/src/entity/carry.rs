@@ -1,6 +1,6 @@
 //! Carrying an entity's keys, TTLs and request ids to another marker, in one transaction.
 //!
-//! A small entity travels in the transaction itself, and a large one as a [staged copy](super::staged).
+//! A small entity travels in the transaction itself, and a large or busy one as a [staged copy](super::staged).
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -21,6 +21,8 @@ const INLINE_KEYS_MAX: usize = 125;
 const INLINE_BYTES_MAX: usize = 1 << 20;
 /// A copy is in vain if another client moves the entity meanwhile.
 const COPIES_MAX: u32 = 3;
+/// Each write to the entity spoils an attempt that has read its keys. A staged copy reads the last ones under the lock.
+const INLINE_CONFLICTS_MAX: u32 = 2;
 
 /// The attempts of one transaction that may carry an entity, and the copy that they share.
 pub(super) struct Carrier {
@@ -29,6 +31,7 @@ pub(super) struct Carrier {
     /// Discarded on drop, unless it has been unpacked.
     copy: Option<StagedCopy>,
     copies: u32,
+    conflicts: u32,
 }
 
 impl Carrier {
@@ -38,6 +41,7 @@ impl Carrier {
             retries: Retries::new(Budget::new(client), Contender::Queuing),
             copy: None,
             copies: 0,
+            conflicts: 0,
         }
     }
 
@@ -50,7 +54,8 @@ impl Carrier {
         target: &Marker,
     ) -> Result<Option<Terms>, Failure> {
         let staged = self.copy.clone().filter(|copy| copy.is_of(source, target));
-        if staged.is_none() && !copy_inline(attempt, source, target).await? {
+        let is_busy = self.conflicts >= INLINE_CONFLICTS_MAX;
+        if staged.is_none() && (is_busy || !copy_inline(attempt, source, target).await?) {
             return self.stage(source, target).await.map(|()| None);
         }
         attempt.write(Act::Put(Expiry::Never.put(target.key.clone(), Bytes::new())));
@@ -65,6 +70,7 @@ impl Carrier {
     pub(super) async fn commit(&mut self, attempt: &Attempt, terms: Terms) -> Result<bool, Failure> {
         let unpacks = terms.staged.is_some();
         let is_done = self.retries.commit(attempt, terms).await?.is_some();
+        self.conflicts += u32::from(!is_done);
         self.copy.take_if(|_| is_done && unpacks);
         Ok(is_done)
     }

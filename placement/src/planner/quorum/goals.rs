@@ -6,10 +6,7 @@ use super::traffic::Traffic;
 use crate::fit::ShardRule;
 use crate::ids::{HostId, ShardId};
 use crate::intent::{Intent, Survival};
-use crate::migration::Migration;
-use crate::rules::Origin;
 use crate::state::Placement;
-use crate::trust::REACTIVE_POLICY;
 
 /// What the planner needs of the placement state beside the hosts and shards.
 #[derive(Clone, Debug)]
@@ -55,7 +52,7 @@ impl<'a> Goals<'a> {
             standbys_max: placement.intent().standbys_max() as usize,
             balancing: placement
                 .active_migrations()
-                .filter(|migration| is_balancing(migration))
+                .filter(|migration| migration.is_balancing())
                 .filter_map(|m| Some((m.shard, [m.src?.host, m.dst?.host])))
                 .collect(),
             copies: copying
@@ -107,10 +104,4 @@ impl<'a> Goals<'a> {
             ..own
         }
     }
-}
-
-pub(super) fn is_balancing(migration: &Migration) -> bool {
-    migration.kind.copies()
-        && migration.origin == Origin::Balance
-        && migration.reasons.policy != REACTIVE_POLICY
 }

@@ -10,7 +10,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Tally};
-use super::goals::is_balancing;
 use super::hindsight::Prior;
 use super::homes::{TRANSFERS_PER_SHIFT, standing};
 use super::layout::Layouts;
@@ -119,7 +118,7 @@ pub fn take_obstacles(placement: &Placement, memory: &mut PlanMemory) -> Vec<Mig
             active.state,
             MigrationState::Proposed | MigrationState::CatchingUp
         );
-        (may_take_long && is_balancing(active)).then_some(active.id)
+        (may_take_long && active.is_balancing()).then_some(active.id)
     };
     memory.evidence().filter_map(obstacle).collect()
 }
