@@ -123,7 +123,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 114] = [
+const MUTANTS: [Mutant; 116] = [
     of(
         "B1",
         &[

@@ -10,7 +10,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::fact::Fact;
-use crate::{CollectionError, Collections, HostId, KeyRange, MigrationId, MigrationState, Placement, Region, SHARDS_MAX, Shard};
+use crate::{
+    CollectionError, Collections, HostId, KeyRange, MigrationId, MigrationState, Placement, Region,
+    SHARDS_MAX, Shard,
+};
 
 /// Of all collections together. Each splits its slot twice.
 pub const OWN_SHARDS_MAX: usize = 256;
@@ -98,7 +101,10 @@ impl Placement {
         let marker = own.is_on_its_way.then(|| own.range().start)?;
         let shard = self.native_shards().find(|shard| shard.range.contains(&marker))?;
         let active = self.migration(shard.active?)?;
-        let may_take_long = matches!(active.state, MigrationState::Proposed | MigrationState::Adding | MigrationState::CatchingUp);
+        let may_take_long = matches!(
+            active.state,
+            MigrationState::Proposed | MigrationState::Adding | MigrationState::CatchingUp
+        );
         (may_take_long && active.is_balancing()).then_some(active.id)
     }
 

@@ -59,7 +59,9 @@ impl Collections {
         if let Some(migration) = obstacle {
             tracing::info!(%migration, "cancelling a copy for balance, since an entity in the shard is moving");
             let now_ms = self.term.now_ms();
-            self.term.write(&placement::Command::Cancel { migration, now_ms }).await;
+            self.term
+                .write(&placement::Command::Cancel { migration, now_ms })
+                .await;
         }
         if let Some(change) = change {
             self.change_own_shard(&own.collection, own.slot, &own.id, change)

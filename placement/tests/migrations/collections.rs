@@ -155,14 +155,26 @@ fn a_copy_for_balance_gives_way_to_an_entity_on_its_way() {
     let mut cluster = Cluster::with_users(6);
     let slot = cluster.slot_shard(0);
     // Hosts 1 and 2 share a region, and so on.
-    let (from, host) = slot.voters().find(|(_, host)| Some(*host) != slot.home_host()).unwrap();
+    let (from, host) = slot
+        .voters()
+        .find(|(_, host)| Some(*host) != slot.home_host())
+        .unwrap();
     let to = HostId(if host.0 % 2 == 0 { host.0 - 1 } else { host.0 + 1 });
-    let kind = ProposalKind::Move { from, to, take_home: false };
+    let kind = ProposalKind::Move {
+        from,
+        to,
+        take_home: false,
+    };
     cluster.offer(slot.id, kind, Origin::Balance).unwrap();
     let migration = cluster.placement.shard(slot.id).unwrap().active;
     let obstacles = [Reserve, Send(1)].map(|change| {
         let (name, id, now_ms) = ("users".into(), "acme".into(), cluster.now_ms);
-        let change = CollectionChange::OwnShard { name, slot: 0, id, change };
+        let change = CollectionChange::OwnShard {
+            name,
+            slot: 0,
+            id,
+            change,
+        };
         cluster.apply(Command::ChangeCollection { change, now_ms });
         let own = cluster.placement.own_shards().next().unwrap();
         cluster.placement.obstacle_to(own)
