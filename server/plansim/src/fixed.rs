@@ -18,20 +18,24 @@ use super::trace::Trace;
 /// made of these hosts.
 pub fn best_fixed(trace: &Trace, scored: &WindowCounts, settings: &Settings<'_>) -> Result<Score, String> {
     let mut world = World::new(&trace.ranges, &trace.bytes, settings)?;
-    // All shards have the same rule.
-    let layouts = world.with_input(&Forecast::default(), &PlanOptions::default(), |input, _| {
-        quorum::nearest_voters(input, trace.ranges.shard_of(b""))
-    });
     let zones = world.zones.clone();
     let zones_of = |voters: &Vec<HostId>| Vec::from_iter(voters.iter().map(|host| &zones[host]));
-    let mut layouts = Vec::from_iter(layouts.iter().map(zones_of));
+    // Shards with the same goal have the same choices.
+    let mut layouts_by_goal = BTreeMap::new();
     let mut shards = Vec::from_iter(scored.shards.iter().map(|(id, origins)| (*id, counted(origins))));
     shards.sort_by_key(|(_, accesses)| Reverse(accesses.reads + accesses.writes));
     let mut free = world.free_bytes();
     for (id, accesses) in shards {
-        let Some(shard) = world.view.shards.get(&id) else {
+        if !world.view.shards.contains_key(&id) {
             continue;
-        };
+        }
+        let layouts = layouts_by_goal.entry(settings.shard_goals.get(&id)).or_insert_with(|| {
+            let layouts = world.with_input(&Forecast::default(), &PlanOptions::default(), |input, _| {
+                quorum::nearest_voters(input, id)
+            });
+            Vec::from_iter(layouts.iter().map(zones_of))
+        });
+        let shard = &world.view.shards[&id];
         let bytes = i128::from(shard.bytes);
         for (_, host) in shard.voters() {
             *free.entry(host).or_default() += bytes;

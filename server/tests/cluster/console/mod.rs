@@ -2,5 +2,6 @@
 
 mod browser;
 mod entities;
+mod goals;
 mod guards;
 mod page;

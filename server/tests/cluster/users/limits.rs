@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::entity::Moved;
-use client::{Action, Client, KeyRange, MutationError, ReadError, Transaction};
+use client::{Action, Client, KeyRange, MutationError, ReadError, Transaction, WatchFrom, WatchOptions};
 
 use super::support::{fill, three_regions, values};
 use crate::command_line::{Shell, one_host};
@@ -50,7 +50,10 @@ async fn lowered_limits_spare_what_is_stored() {
         "{refused:?}"
     );
 
+    let options = WatchOptions { from: WatchFrom::Now, previous: true };
+    let mut watch = client.watch(KeyRange::prefix(long("deleted")), options).await.unwrap();
     assert!(client.delete(long("deleted")).await.unwrap().existed);
+    assert_eq!(crate::watches::events(&mut watch, 1).await[0].1.pair.key, long("deleted"));
     let swap = Transaction::new()
         .then(Action::get(long("kept")))
         .then(Action::delete(long("swapped")));
