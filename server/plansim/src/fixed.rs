@@ -29,12 +29,14 @@ pub fn best_fixed(trace: &Trace, scored: &WindowCounts, settings: &Settings<'_>)
         if !world.view.shards.contains_key(&id) {
             continue;
         }
-        let layouts = layouts_by_goal.entry(settings.shard_goals.get(&id)).or_insert_with(|| {
-            let layouts = world.with_input(&Forecast::default(), &PlanOptions::default(), |input, _| {
-                quorum::nearest_voters(input, id)
+        let layouts = layouts_by_goal
+            .entry(settings.shard_goals.get(&id))
+            .or_insert_with(|| {
+                let layouts = world.with_input(&Forecast::default(), &PlanOptions::default(), |input, _| {
+                    quorum::nearest_voters(input, id)
+                });
+                Vec::from_iter(layouts.iter().map(zones_of))
             });
-            Vec::from_iter(layouts.iter().map(zones_of))
-        });
         let shard = &world.view.shards[&id];
         let bytes = i128::from(shard.bytes);
         for (_, host) in shard.voters() {

@@ -18,7 +18,9 @@ async fn the_page_lists_a_shared_shard_that_depends_on_one_region() {
         host.region = region;
         host.settings.push("profiler.window_ms=4000".to_owned());
     }
-    cluster.hosts[0].settings.push(format!("console.listen={address}"));
+    cluster.hosts[0]
+        .settings
+        .push(format!("console.listen={address}"));
     cluster.launch().await;
     admin(&cluster, &["rules", "prefix", "email/", "--survive", "zone"]);
     let mut load = JoinSet::new();
@@ -31,7 +33,9 @@ async fn the_page_lists_a_shared_shard_that_depends_on_one_region() {
             }
         });
     }
-    browser.post("/url", json!({"url": format!("http://{address}/")})).await;
+    browser
+        .post("/url", json!({"url": format!("http://{address}/")}))
+        .await;
     let texts = [
         "Keys under email/ must survive the loss of a zone",
         "would stop 1 shard that several regions use",

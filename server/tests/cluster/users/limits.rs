@@ -50,10 +50,19 @@ async fn lowered_limits_spare_what_is_stored() {
         "{refused:?}"
     );
 
-    let options = WatchOptions { from: WatchFrom::Now, previous: true };
-    let mut watch = client.watch(KeyRange::prefix(long("deleted")), options).await.unwrap();
+    let options = WatchOptions {
+        from: WatchFrom::Now,
+        previous: true,
+    };
+    let mut watch = client
+        .watch(KeyRange::prefix(long("deleted")), options)
+        .await
+        .unwrap();
     assert!(client.delete(long("deleted")).await.unwrap().existed);
-    assert_eq!(crate::watches::events(&mut watch, 1).await[0].1.pair.key, long("deleted"));
+    assert_eq!(
+        crate::watches::events(&mut watch, 1).await[0].1.pair.key,
+        long("deleted")
+    );
     let swap = Transaction::new()
         .then(Action::get(long("kept")))
         .then(Action::delete(long("swapped")));
