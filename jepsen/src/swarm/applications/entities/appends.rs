@@ -295,24 +295,25 @@ impl Logs<'_> {
 /// Fails only if a call does. The stored key plays an import from a cluster whose clock is ahead.
 async fn move_empty_queue(regions: &Regions<'_>, last: &mut Bytes) -> anyhow::Result<()> {
     let (run, queue) = (regions.run, regions.entity(&regions.clients[0], QUEUE));
-    let mut append = async || {
-        let key = queue.append(PREFIX, "").await?;
-        if key <= *last {
-            run.report(queue.name(), Err(anyhow!("{key:?} was appended after {last:?}")));
-        }
-        *last = key.clone();
-        anyhow::Ok(key)
-    };
-    let key = append().await?;
+    let key = append_after(run, &queue, last).await?;
     let digits = key.get(PREFIX.len() + 1..).context("the key has no number")?;
     let number = u64::from_str_radix(&String::from_utf8_lossy(digits), 16)?;
     queue.put(format!("imported/~{:016x}", number + SKEW), "").await?;
-    append().await?;
+    append_after(run, &queue, last).await?;
     queue.delete_range(KeyRange::all()).await?;
     regions.move_away(QUEUE).await;
-    append().await?;
+    append_after(run, &queue, last).await?;
     run.note("empty-moves");
     Ok(())
+}
+
+async fn append_after(run: &Run<'_>, queue: &Entity, last: &mut Bytes) -> anyhow::Result<Bytes> {
+    let key = queue.append(PREFIX, "").await?;
+    if key <= *last {
+        run.report(queue.name(), Err(anyhow!("{key:?} was appended after {last:?}")));
+    }
+    *last = key.clone();
+    Ok(key)
 }
 
 /// `whole` was read last, and after all calls had returned.
