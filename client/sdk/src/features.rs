@@ -53,6 +53,8 @@ pub enum Feature {
     EntityChanges,
     /// Read modes in plain gRPC and JSON.
     ReadModes,
+    /// Watches of a collection that begin while a part of it is unavailable.
+    PartialFeeds,
 }
 
 impl Feature {
@@ -72,6 +74,7 @@ impl Feature {
         Self::Append,
         Self::EntityChanges,
         Self::ReadModes,
+        Self::PartialFeeds,
     ];
 
     /// Its name in errors and in the `Features` call of plain gRPC.
@@ -92,6 +95,7 @@ impl Feature {
             Self::Append => "append",
             Self::EntityChanges => "entity_changes",
             Self::ReadModes => "read_modes",
+            Self::PartialFeeds => "partial_feeds",
         }
     }
 
@@ -99,7 +103,11 @@ impl Feature {
     #[must_use]
     pub fn cluster_version(self) -> u32 {
         match self {
-            Self::RetryOutcomes | Self::Append | Self::EntityChanges | Self::ReadModes => 9,
+            Self::RetryOutcomes
+            | Self::Append
+            | Self::EntityChanges
+            | Self::ReadModes
+            | Self::PartialFeeds => 9,
             Self::LargeEntities | Self::Passive => 8,
             _ => 7,
         }

@@ -103,14 +103,18 @@ impl Client {
         Ok(is_unchanged.then_some(measured_ms))
     }
 
+    /// The cluster's Unix time, or this machine's if no host has reported that.
+    pub(crate) fn cluster_unix_ms(&self) -> u64 {
+        let clock = &self.config().clock;
+        match self.cluster.clock.0.load(Relaxed) {
+            0 => clock.unix_ms(),
+            origin_ms => origin_ms.saturating_add(clock.now().as_millis() as u64),
+        }
+    }
+
     /// This machine's Unix time and the cluster's, in ascending order.
     fn wall_clocks_ms(&self) -> [u64; 2] {
-        let clock = &self.config().clock;
-        let own_ms = clock.unix_ms();
-        let cluster_ms = match self.cluster.clock.0.load(Relaxed) {
-            0 => own_ms,
-            origin_ms => origin_ms.saturating_add(clock.now().as_millis() as u64),
-        };
+        let (own_ms, cluster_ms) = (self.config().clock.unix_ms(), self.cluster_unix_ms());
         [own_ms.min(cluster_ms), own_ms.max(cluster_ms)]
     }
 }

@@ -1,7 +1,7 @@
 //! Scans: a range of keys, a page at a time, across shards.
 //!
 //! Each page is one linearizable read of one shard, with the operation's whole deadline to itself. The pages together
-//! are not a snapshot, and those of different shards are read in any order. What
+//! are not a snapshot, and those of different shards or of a snapshot are read in any order. What
 //! holds is that keys come in order and once, and that a key that exists, unchanged, from the scan's begin to its end
 //! is seen, whatever splits, merges or moves meanwhile.
 //!
@@ -73,6 +73,11 @@ impl Scan {
 
     pub(crate) fn keeping(mut self, keeper: Keeper) -> Self {
         self.keeper = Some(keeper);
+        self.of_snapshot()
+    }
+
+    pub(crate) fn of_snapshot(mut self) -> Self {
+        self.pager.is_of_snapshot = true;
         self
     }
 
@@ -94,7 +99,7 @@ impl Scan {
         self
     }
 
-    /// Holds about this many bytes of later shards before they are needed, instead of 8 MiB. With 0, shards are
+    /// Holds about this many bytes of later pages before they are needed, instead of 8 MiB. With 0, pages are
     /// read one after another.
     #[must_use]
     pub fn with_read_ahead(mut self, bytes: usize) -> Self {
@@ -127,7 +132,7 @@ impl Scan {
             pairs: std::mem::take(&mut self.page).into(),
             next: self.pager.position(),
             reverse: self.pager.order() == Order::Descending,
-            count: 0,
+            ..ScanResult::default()
         };
         page.truncate(self.limit);
         self.consume(page.pairs.len());

@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use client::entity::{Change, CollectionFrom, EntityError, Pair};
+use client::entity::{Change, CollectionFrom, EntityError, Gap, Pair};
 use client::{Client, ReadError, WatchError};
 use serde_json::json;
 
@@ -28,22 +28,16 @@ pub(super) async fn scan(
     // The output names entities with their collection, and an id has no slash.
     let from = args.from.unwrap_or_default();
     let id = from.strip_prefix(&format!("{}/", args.name)).unwrap_or(&from);
-    let mut next = Some(Bytes::from(id.to_owned()));
-    while let Some(start) = next {
-        // One more than is shown, to learn whether there are more.
-        let limit = u32::try_from(left.saturating_add(1)).unwrap_or(u32::MAX);
-        let page = collection
-            .scan(start, limit, snapshot.as_ref())
-            .await
-            .inspect_err(advise)?;
-        next = page.next;
-        for (id, pair) in page.pairs {
+    // One more than is shown, to learn whether there are more.
+    let start = Bytes::from(id.to_owned());
+    let mut scan = collection.scan_all(start, left.saturating_add(1), snapshot.as_ref())?;
+    while let Some(pairs) = scan.next().await.inspect_err(advise)? {
+        for (id, pair) in pairs {
             if left == 0 {
                 let (shown, id) = (counted(args.limit, "key"), quoted(id.as_bytes()));
                 notice(format!(
                     "stopped after {shown}; there are more, from the entity {id}. --limit 0 prints all"
                 ));
-                next = None;
                 break;
             }
             printer.print(row(&format!("{}/{id}", args.name), pair))?;
@@ -81,8 +75,13 @@ pub(super) async fn watch(
     let collection = client.collection(&args.name)?;
     let mut watch = collection.watch(from).await.inspect_err(advise)?;
     let mut left = usize::try_from(args.count.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+    let mut lacking = Vec::new();
     // Only the end of a batch has a token.
     while left > 0 {
+        if lacking != watch.lacking() {
+            lacking = watch.lacking().to_vec();
+            report(&lacking);
+        }
         let changes = watch.next().await.inspect_err(advise)?;
         let total = changes.len();
         for (index, (id, change)) in changes.into_iter().enumerate() {
@@ -93,6 +92,7 @@ pub(super) async fn watch(
                     text += &format!("\ntoken\t{token}");
                 }
                 document["resume_token"] = token.into();
+                document["lacking"] = watch.lacking().iter().map(gap_document).collect();
             }
             printer.print((document, text))?;
         }
@@ -100,6 +100,22 @@ pub(super) async fn watch(
         left = left.saturating_sub(total);
     }
     Ok(())
+}
+
+/// To standard error, since scripts take every line of the output for a change.
+fn report(lacking: &[Gap]) {
+    let gaps = Vec::from_iter(lacking.iter().map(Gap::to_string));
+    match lacking.is_empty() {
+        true => notice("the whole collection is watched again"),
+        false => notice(format!(
+            "unavailable, so these changes come later: {}",
+            gaps.join(", ")
+        )),
+    }
+}
+
+fn gap_document(gap: &Gap) -> serde_json::Value {
+    json!({ "slot": gap.slot, "region": gap.region, "start": octets(&gap.start), "end": octets(&gap.end) })
 }
 
 fn row(entity: &str, pair: Pair) -> Output {

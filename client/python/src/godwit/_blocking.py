@@ -25,6 +25,7 @@ from ._types import (
     CollectionEvent,
     CollectionPair,
     Event,
+    Gap,
     KeyValue,
     Leader,
     Lease,
@@ -129,6 +130,10 @@ class CollectionWatch(Stream[list[CollectionEvent]]):
     """The blocking form of `AsyncCollectionWatch`."""
 
     _stream: AsyncCollectionWatch
+
+    @property
+    def lacking(self) -> tuple[Gap, ...]:
+        return self._stream.lacking
 
     @property
     def resume_token(self) -> bytes:

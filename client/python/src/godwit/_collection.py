@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from ._paging import collection_pages
 from ._stream import SingleStream
 from ._transport import Transport
-from ._types import CollectionEvent, CollectionPair, decode_collection_event
+from ._types import CollectionEvent, CollectionPair, Gap, decode_collection_event, decode_gap
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
 
@@ -16,6 +16,8 @@ class AsyncCollectionWatch(SingleStream[list[CollectionEvent]]):
 
     _request: pb.CollectionWatchRequest
     _batch: list[CollectionEvent]
+    lacking: tuple[Gap, ...] = ()
+    """What was unavailable at the last read, even if that timed out. Its changes come later."""
 
     @property
     def resume_token(self) -> bytes:
@@ -30,6 +32,7 @@ class AsyncCollectionWatch(SingleStream[list[CollectionEvent]]):
         self._batch.extend(map(decode_collection_event, response.events))
         if response.fragment:
             return iter(())
+        self.lacking = tuple(map(decode_gap, response.lacking))
         if self._batch:
             return self._deliver(response.resume_token)
         self._request.resume_token = response.resume_token

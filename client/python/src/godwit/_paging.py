@@ -1,6 +1,7 @@
 """Scans of plain keys, an entity or a collection, and lists of entities, page by page."""
 
 import math
+import time
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
@@ -9,6 +10,10 @@ from ._types import CollectionPair, KeyValue, Location, decode_location, decode_
 from .store.v1 import store_pb2 as pb
 
 PAGE_PAIRS_MAX = 1_000
+# A host reads a larger page of a collection in parallel.
+COLLECTION_PAGES_MAX = 32
+# A page should be fetched and used in this time, since only requests keep a snapshot.
+PAGE_TIME_S = 3.0
 
 
 class Page(NamedTuple):
@@ -51,15 +56,17 @@ async def collection_pages(
     request = pb.CollectionScanRequest(
         collection=collection, start=encode(start), snapshot=snapshot_token(snapshot)
     )
-    wanted = _wanted(limit)
+    wanted, pages = _wanted(limit), 1.0
     while wanted > 0:
-        request.limit = int(min(wanted, PAGE_PAIRS_MAX))
+        request.limit, began = int(min(wanted, pages * PAGE_PAIRS_MAX)), time.monotonic()
         page = await transport.call(lambda stub: stub.CollectionScan, request)
         wanted -= len(page.pairs)
         yield [CollectionPair(each.id, decode_pair(each.pair)) for each in page.pairs]
         if not page.next:
             return
         request.start = page.next
+        fitting = len(page.pairs) * PAGE_TIME_S / max(time.monotonic() - began, 0.001) / PAGE_PAIRS_MAX
+        pages = min(max(fitting, 1), 8 * pages, COLLECTION_PAGES_MAX)
 
 
 async def location_pages(transport: Transport, collection: str, start: str) -> AsyncIterator[list[Location]]:

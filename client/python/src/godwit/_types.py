@@ -97,6 +97,19 @@ class CollectionEvent:
     pair: KeyValue | None
 
 
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """Unavailable entities with ids from `start` up to `end`, which is empty if there is no bound.
+
+    `slot` is None for the directory, without which entities wait once they are created, moved or destroyed.
+    """
+
+    slot: int | None
+    region: str
+    start: bytes
+    end: bytes
+
+
 def encode(text: str | bytes) -> bytes:
     # protobuf would take None for an empty value, or for the prefix of all keys.
     if not isinstance(text, str | bytes):
@@ -158,6 +171,10 @@ def decode_location(location: pb.EntityLocation) -> Location:
 def decode_event(event: pb.Event) -> Event:
     pair = decode_pair(event.pair) if event.type == pb.Event.PUT else None
     return Event(event.pair.key, event.pair.mod_revision, pair)
+
+
+def decode_gap(gap: pb.CollectionGap) -> Gap:
+    return Gap(gap.slot if gap.HasField("slot") else None, gap.region, gap.start, gap.end)
 
 
 def decode_collection_event(event: pb.CollectionEvent) -> CollectionEvent:

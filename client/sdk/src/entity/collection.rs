@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::layout::{self, COLLECTION_BYTES_MAX, Locator, State};
 use super::{Entity, EntityError};
 use crate::proto::{CollectionRoute, KeyValue};
-use crate::{Client, KeyRange, Scan, Snapshot};
+use crate::{Client, KeyRange};
 
 const LISTED_MAX: u32 = 1_000;
 
@@ -109,7 +109,7 @@ impl Collection {
     /// Lists up to `limit` entities (0 or more than 1,000: 1,000) whose ids are not before `from`.
     pub async fn list(&self, from: &str, limit: u32) -> Result<Listing, EntityError> {
         self.client.known_collection(&self.name).await?;
-        let page = self.locators(from.as_bytes(), page_limit(limit), None).await?;
+        let page = self.locators(from.as_bytes(), page_limit(limit)).await?;
         let mut entities = Vec::new();
         for (id, locator) in page.live {
             entities.push((id, self.client.location(&self.name, locator).await?));
@@ -135,18 +135,13 @@ impl Collection {
     }
 
     /// Reads `limit` locators, tombstones included.
-    pub(super) async fn locators(
-        &self,
-        from: &[u8],
-        limit: usize,
-        snapshot: Option<&Snapshot>,
-    ) -> Result<Locators, EntityError> {
+    pub(super) async fn locators(&self, from: &[u8], limit: usize) -> Result<Locators, EntityError> {
         let prefix = layout::locator_prefix(&self.name);
         let range = KeyRange {
             start: [&prefix, from].concat().into(),
             ..KeyRange::prefix(prefix)
         };
-        let pairs = self.scan_in(snapshot, range, limit + 1).collect().await?;
+        let pairs = self.client.scan(range, limit + 1).collect().await?;
         let id_of = |pair: &KeyValue| Some(layout::parse(&pair.key)?.id.to_owned());
         let live = pairs.iter().take(limit);
         Ok(Locators {
@@ -155,13 +150,6 @@ impl Collection {
                 .collect(),
             next: pairs.get(limit).and_then(id_of),
         })
-    }
-
-    pub(super) fn scan_in(&self, snapshot: Option<&Snapshot>, range: KeyRange, limit: usize) -> Scan {
-        match snapshot {
-            Some(snapshot) => snapshot.scan(range, limit),
-            None => self.client.scan(range, limit),
-        }
     }
 
     /// The stored keys of a slot from `start`, which follows the slot's prefix, up to the entity `end`.
@@ -183,7 +171,7 @@ pub(super) struct Locators {
     pub(super) next: Option<String>,
 }
 
-pub(super) fn page_limit(asked: u32) -> usize {
+fn page_limit(asked: u32) -> usize {
     (if asked == 0 {
         LISTED_MAX
     } else {

@@ -1,31 +1,39 @@
 //! Watching a whole collection: one watch of its slots and one of its directory, which [`Reorder`] combines.
 //!
-//! Both must start where no transaction is half seen, so a new watch starts from a snapshot. A token has their positions,
-//! and the first revision of each marker and locator whose events were still held back. A resumed watch reads again from
-//! there, and skips the rest of what it had seen.
+//! Both must start where no transaction is half seen, so a new watch starts from a snapshot. Both go on without the shards
+//! that are unavailable. A watch that begins meanwhile starts from a cut of the others, and in the lost shards from a time.
+//! Once those are back, it takes a snapshot, at which [`Reorder::align`] makes up for the moves that its start divided.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, select, try_join};
-use prost::Message;
+use tokio::task::JoinSet;
 
-use super::layout::{self, marker_of};
+use super::feed_token::FeedToken;
+use super::layout;
 use super::reorder::Reorder;
-use super::{Change, Collection, EntityError};
+use super::{Change, Collection, EntityError, Gap};
+use crate::seam::within;
+use crate::txn::{Keeper, between};
+use crate::watch::Needs;
 use crate::{
-    Client, Event, KeyRange, SnapshotToken, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition,
+    Event, Feature, KeyRange, ReadError, SnapshotToken, Watch, WatchError, WatchFrom, WatchOptions,
+    WatchPosition,
 };
 
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// Only a restore or a forced recovery leaves an entity's events unmatched for good.
 const HELD_TIME_MAX: Duration = Duration::from_secs(120);
+/// How often an idle watch checks what it lacks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A new watch looks for unavailable shards if its snapshot takes longer.
+const PROBE_DELAY: Duration = Duration::from_millis(300);
 
 /// Where a watch of a collection begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CollectionFrom {
-    /// With the changes after the call. It takes a snapshot.
+    /// With the changes after the call. It takes a snapshot, of the available shards if some are not.
     Now,
     /// With exactly the changes that this [`Collection::snapshot`] lacks.
     Snapshot(SnapshotToken),
@@ -35,16 +43,33 @@ pub enum CollectionFrom {
 
 /// A watched collection. Dropping it ends the watch.
 pub struct CollectionWatch {
-    client: Client,
+    collection: Collection,
     /// Of the slots, and of the directory.
     watches: [Watch; 2],
     reorder: Reorder,
-    /// Until both watches have passed the token that they were resumed from. Nothing is returned meanwhile.
-    replay: Option<Resumed>,
+    /// Until both watches have passed the token that they were resumed from.
+    replay: Option<FeedToken>,
     /// The one that is polled first.
     turn: usize,
-    /// The clock of held events. It stands still while the caller is busy.
+    /// The clock of held events. It stands still while the caller is busy, and during an outage.
     waited: Duration,
+    outage: Outage,
+}
+
+/// What a watch lacks, and how far it is with recovering.
+#[derive(Default)]
+struct Outage {
+    ranges: Vec<KeyRange>,
+    gaps: Vec<Gap>,
+    /// Whether events may have been held since an outage, so that tokens carry steps.
+    has_old_events: bool,
+    /// When the revisions of held events are kept next.
+    keep_at: Duration,
+    /// When the first watch began, if it has unaligned ranges.
+    since_ms: u64,
+    taking: JoinSet<Result<SnapshotToken, EntityError>>,
+    /// The snapshot at which they will be aligned.
+    target: Option<WatchPosition>,
 }
 
 /// Counts a wait when it ends, also if the caller has given it up.
@@ -60,67 +85,105 @@ impl Drop for Waiting<'_> {
     }
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct EncodedToken {
-    #[prost(bytes = "bytes", tag = "1")]
-    slots: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    directory: Bytes,
-    #[prost(bytes = "bytes", repeated, tag = "3")]
-    held_keys: Vec<Bytes>,
-    #[prost(uint64, repeated, tag = "4")]
-    held_revisions: Vec<u64>,
-}
-
-struct Resumed {
-    token: Bytes,
-    seen: [WatchPosition; 2],
-    held: BTreeMap<Bytes, u64>,
-}
-
 impl Collection {
     /// Watches the keys of all entities. Each entity's changes arrive once and in order, and a move is no change.
     /// Destroying an entity deletes each of its keys. There is no order between entities.
+    ///
+    /// It begins and goes on while some shards are unavailable, and catches up on them later. See
+    /// [`CollectionWatch::lacking`].
     pub fn watch(&self, from: CollectionFrom) -> BoxFuture<'_, Result<CollectionWatch, EntityError>> {
         Box::pin(async move {
             let client = &self.client;
             client.known_collection(&self.name).await?;
-            let after = |token| {
-                client
-                    .after_snapshot(&token)
-                    .map(|from| ([from.clone(), from], None))
+            let start = match from {
+                CollectionFrom::Now => self.present().await?,
+                CollectionFrom::Snapshot(token) => FeedToken::at(client.position_of(&token)?),
+                CollectionFrom::Token(token) => FeedToken::decode(token).ok_or_else(|| {
+                    EntityError::invalid("the token does not come from a watch of a collection")
+                })?,
             };
-            let ([slots, directory], replay) = match from {
-                CollectionFrom::Now => after(self.snapshot().await?)?,
-                CollectionFrom::Snapshot(token) => after(token)?,
-                CollectionFrom::Token(token) => {
-                    let resumed = Resumed::decode(token).ok_or_else(|| {
-                        EntityError::invalid("the token does not come from a watch of a collection")
-                    })?;
-                    (resumed.starts(), Some(resumed).filter(|it| !it.held.is_empty()))
-                }
+            let watch = |prefix: Bytes, position, previous, needs| {
+                let from = WatchFrom::Position(position);
+                let watch = Watch::new(
+                    &client.cluster,
+                    KeyRange::prefix(prefix),
+                    WatchOptions { from, previous },
+                )?;
+                let watch = watch.needing(needs).since(&start.unaligned, start.since_ms);
+                Ok::<_, WatchError>(watch.begin(client.deadline()))
             };
-            let watch = |prefix: Bytes, from, previous| {
-                client.watch(KeyRange::prefix(prefix), WatchOptions { from, previous })
-            };
+            let [slots, directory] = start.starts();
             let watches = try_join(
-                watch(format!("{}/at/", self.name).into(), slots, false),
-                watch(layout::locator_prefix(&self.name), directory, true),
+                watch(format!("{}/at/", self.name).into(), slots, false, Needs::Any)?,
+                watch(
+                    layout::locator_prefix(&self.name),
+                    directory,
+                    true,
+                    Needs::Nothing,
+                )?,
             );
-            Ok(CollectionWatch {
-                client: client.clone(),
+            let mut watch = CollectionWatch {
+                collection: self.clone(),
                 watches: watches.await?.into(),
-                reorder: Reorder::default(),
-                replay,
+                reorder: Reorder::resumed(start.unaligned.clone(), &start.steps),
                 turn: 0,
                 waited: Duration::ZERO,
-            })
+                outage: Outage {
+                    has_old_events: !start.steps.is_empty(),
+                    since_ms: start.since_ms,
+                    ..Outage::default()
+                },
+                replay: Some(start).filter(|it| !it.held.is_empty()),
+            };
+            watch.note_lacking();
+            Ok(watch)
         })
+    }
+
+    async fn present(&self) -> Result<FeedToken, EntityError> {
+        let client = &self.client;
+        let lost = match select(Box::pin(self.snapshot()), Box::pin(self.find_lost())).await {
+            Either::Left((Ok(token), _)) => return Ok(FeedToken::at(client.position_of(&token)?)),
+            Either::Left((Err(error), lost)) => lost.await.ok_or(error)?,
+            Either::Right((None, token)) => return Ok(FeedToken::at(client.position_of(&token.await?)?)),
+            Either::Right((Some(lost), _)) => lost,
+        };
+        let (since_ms, keys) = (client.cluster_unix_ms(), self.keys());
+        // A shard outside the collection may be lost too, with the outcome of a transaction that has locks here.
+        let mut left_out = lost.clone();
+        left_out.extend([
+            between(&Bytes::new(), &keys.start),
+            between(&keys.end, &Bytes::new()),
+        ]);
+        let cut = match client.cut_of(keys.clone(), &left_out).await {
+            Err(ReadError::PermissionDenied { .. }) => client.cut_of(keys, &lost).await?,
+            cut => cut?,
+        };
+        Ok(FeedToken {
+            unaligned: lost,
+            since_ms,
+            ..FeedToken::at(WatchPosition::of(cut.pieces()))
+        })
+    }
+
+    /// `None` unless a watch can begin without some of the shards.
+    async fn find_lost(&self) -> Option<Vec<KeyRange>> {
+        let client = &self.client;
+        client.config().clock.sleep(PROBE_DELAY).await;
+        client
+            .supports(Feature::PartialFeeds)
+            .await
+            .ok()
+            .filter(|is_supported| *is_supported)?;
+        let probe = Watch::new(&client.cluster, self.keys(), WatchOptions::default()).ok()?;
+        let probe = probe.needing(Needs::Any).begin(client.deadline()).await.ok()?;
+        Some(probe.lacking()).filter(|lost| !lost.is_empty())
     }
 }
 
 impl CollectionWatch {
-    /// The next changes, each with its entity's id; none: a note of progress. Giving up waiting loses nothing.
+    /// The next changes, each with its entity's id; none: a note of progress, or [`Self::lacking`] has changed.
+    /// Giving up waiting loses nothing.
     ///
     /// # Errors
     /// After [`WatchError::Compacted`], scan the collection again. After any other, a new watch can resume from the token.
@@ -132,53 +195,138 @@ impl CollectionWatch {
         Box::pin(async move {
             loop {
                 self.check_held()?;
-                let (index, mut events) = self.receive().await?;
-                if let Some(replay) = &self.replay {
-                    events.retain(|event| replay.is_owed(index, event));
+                self.keep_held();
+                let received = self.receive().await?;
+                let is_news = received.is_some();
+                if let Some((index, events)) = received {
+                    self.take(index, events);
                 }
-                self.reorder.push(events, self.waited);
-                let positions = || self.watches.iter().map(Watch::position);
-                self.replay
-                    .take_if(|it| positions().zip(&it.seen).all(|(now, seen)| now.has_reached(seen)));
-                if self.replay.is_none() {
-                    return Ok(self.reorder.take_ready());
+                self.align();
+                let (has_changed, changes) = (self.note_lacking(), self.reorder.take_ready());
+                if is_news || has_changed || !changes.is_empty() {
+                    return Ok(changes);
                 }
             }
         })
     }
 
+    /// What was unavailable when [`Self::next`] last returned. An entity counts as in its slot until the watch has seen
+    /// it leave, so one that moved away just before an outage waits too.
+    #[must_use]
+    pub fn lacking(&self) -> &[Gap] {
+        &self.outage.gaps
+    }
+
     /// Resumes exactly after the changes that [`Self::next`] has returned, in any program, until they are compacted.
     #[must_use]
     pub fn token(&self) -> Bytes {
-        if let Some(replay) = &self.replay {
-            return replay.token.clone();
-        }
-        let [slots, directory] = self.watches.each_ref().map(|it| it.position().to_bytes());
-        let (held_keys, held_revisions) = self.reorder.held().unzip();
-        let token = EncodedToken {
-            slots,
-            directory,
-            held_keys,
-            held_revisions,
-        };
-        token.encode_to_vec().into()
+        self.state().encode()
     }
 
-    /// The two take turns, or a busy one would leave the other's events unmatched.
-    async fn receive(&mut self) -> Result<(usize, Vec<Event>), WatchError> {
-        let clock = &*self.client.config().clock;
+    fn state(&self) -> FeedToken {
+        let (held, steps) = match self.outage.has_old_events {
+            true => self.reorder.held_beside_steps(),
+            false => (self.reorder.held().collect(), Vec::new()),
+        };
+        let mut token = FeedToken {
+            seen: self.watches.each_ref().map(Watch::position),
+            held,
+            steps,
+            unaligned: self.reorder.unaligned().to_vec(),
+            since_ms: self.outage.since_ms,
+        };
+        if let Some(replay) = &self.replay {
+            token.add_rest_of(replay);
+        }
+        token
+    }
+
+    fn take(&mut self, index: usize, mut events: Vec<Event>) {
+        if let Some(replay) = &self.replay {
+            events.retain(|event| replay.is_owed(index, event));
+        }
+        self.reorder.push(events, self.waited);
+        let positions = || self.watches.iter().map(Watch::position);
+        self.replay
+            .take_if(|it| positions().zip(&it.seen).all(|(now, seen)| now.has_reached(seen)));
+    }
+
+    /// Returns whether the gaps have changed.
+    fn note_lacking(&mut self) -> bool {
+        let (Collection { client, name }, outage) = (&self.collection, &mut self.outage);
+        let mut ranges = self.reorder.unaligned().to_vec();
+        ranges.extend(self.watches.iter().flat_map(Watch::lacking));
+        outage.has_old_events = match ranges.is_empty() {
+            true => outage.has_old_events && !self.reorder.is_empty(),
+            false => outage.has_old_events || client.is_known_to_support(Feature::PartialFeeds),
+        };
+        if ranges == outage.ranges {
+            return false;
+        }
+        let route = client.cluster.directory.find(name);
+        let gaps = route
+            .map(|route| Gap::all_in(&route, &ranges))
+            .unwrap_or_default();
+        outage.ranges = ranges;
+        std::mem::replace(&mut outage.gaps, gaps) != outage.gaps
+    }
+
+    /// Keeps what a token would read again from compaction, while it waits for a lost shard.
+    fn keep_held(&mut self) {
+        let client = &self.collection.client;
+        let now = client.config().clock.now();
+        if !self.outage.ranges.is_empty() && now >= self.outage.keep_at {
+            self.outage.keep_at = now + CHECK_INTERVAL;
+            Keeper::keep_changes(client, self.state().held.into_iter());
+        }
+    }
+
+    /// Takes a snapshot once nothing is unavailable, and aligns the events once both watches have reached it.
+    fn align(&mut self) {
+        let (outage, watches) = (&mut self.outage, &mut self.watches);
+        if self.reorder.unaligned().is_empty() {
+            return;
+        }
+        if let Some(Ok(Ok(token))) = outage.taking.try_join_next()
+            && let Ok(target) = self.collection.client.position_of(&token)
+        {
+            watches.iter_mut().for_each(|watch| watch.hurry_to(&target));
+            outage.target = Some(target);
+        }
+        match &outage.target {
+            Some(target) if watches.iter().all(|watch| watch.has_reached(target)) => {
+                self.reorder.align(target, self.waited);
+                outage.since_ms = 0;
+            }
+            None if outage.taking.is_empty() && watches.iter().all(|watch| watch.lacking().is_empty()) => {
+                let collection = self.collection.clone();
+                outage.taking.spawn(async move { collection.snapshot().await });
+            }
+            _ => {}
+        }
+    }
+
+    /// The two take turns, or a busy one would leave the other's events unmatched. `None`: both are idle.
+    async fn receive(&mut self) -> Result<Option<(usize, Vec<Event>)>, WatchError> {
+        let clock = &self.collection.client.config().clock;
+        let mut uncounted = Duration::ZERO;
         let _waiting = Waiting {
-            clock,
+            clock: &**clock,
             began: clock.now(),
-            waited: &mut self.waited,
+            waited: if self.outage.ranges.is_empty() {
+                &mut self.waited
+            } else {
+                &mut uncounted
+            },
         };
         self.turn ^= 1;
         let mut watches = self.watches.each_mut();
         watches.rotate_left(self.turn);
         let [first, second] = watches.map(|watch| Box::pin(watch.next()));
-        Ok(match select(first, second).await {
-            Either::Left((update, _)) => (self.turn, update?.events),
-            Either::Right((update, _)) => (self.turn ^ 1, update?.events),
+        Ok(match within(clock, CHECK_INTERVAL, select(first, second)).await {
+            Ok(Either::Left((update, _))) => Some((self.turn, update?.events)),
+            Ok(Either::Right((update, _))) => Some((self.turn ^ 1, update?.events)),
+            Err(_) => None,
         })
     }
 
@@ -200,39 +348,5 @@ impl CollectionWatch {
 impl std::fmt::Debug for CollectionWatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("CollectionWatch").finish_non_exhaustive()
-    }
-}
-
-impl Resumed {
-    fn decode(token: Bytes) -> Option<Self> {
-        let decoded = EncodedToken::decode(token.clone()).ok()?;
-        let [slots, directory] = [decoded.slots, decoded.directory].map(|it| WatchPosition::from_bytes(&it));
-        Some(Self {
-            token,
-            seen: [slots?, directory?],
-            held: decoded
-                .held_keys
-                .into_iter()
-                .zip(decoded.held_revisions)
-                .collect(),
-        })
-    }
-
-    fn starts(&self) -> [WatchFrom; 2] {
-        self.seen.clone().map(|mut position| {
-            for (key, revision) in &self.held {
-                if position.revision_of(key).is_some() {
-                    position.rewind(key, *revision);
-                }
-            }
-            WatchFrom::Position(position)
-        })
-    }
-
-    /// Whether the earlier watch had not seen the event, or was holding it back.
-    fn is_owed(&self, index: usize, Event { pair, .. }: &Event) -> bool {
-        let held = self.held.get(marker_of(&pair.key));
-        self.seen[index].revision_of(&pair.key) < Some(pair.mod_revision)
-            || held.is_some_and(|first| *first <= pair.mod_revision)
     }
 }

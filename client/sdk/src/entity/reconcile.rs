@@ -75,9 +75,7 @@ impl Collection {
                 .with_read_mode(ReadMode::Index)
                 .collection(&self.name)?;
             let slots = current.slot_count().await?;
-            let locators = current
-                .locators(start.as_bytes(), ENTITIES_PER_PAGE, None)
-                .await?;
+            let locators = current.locators(start.as_bytes(), ENTITIES_PER_PAGE).await?;
             let scans =
                 Vec::from_iter((0..slots).map(|slot| current.markers(slot, start, locators.next.as_deref())));
             let (mut stored, mut next) = (BTreeMap::<String, Vec<u32>>::new(), locators.next.clone());

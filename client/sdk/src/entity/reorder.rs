@@ -5,6 +5,8 @@
 //! a slot's events wait at such a revision until the locator's change and the other slot's revision have come too.
 //! Those of a move then cancel out. Only the entity concerned waits: holding back a whole shard could deadlock.
 
+mod outage;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -14,7 +16,8 @@ use super::Change;
 use super::layout::{self, KeyKind, Locator, State, marker_of};
 use super::stay::change;
 use crate::txn::bytes_of;
-use crate::{Event, seeded_bug};
+use crate::{Event, KeyRange, seeded_bug};
+pub(super) use outage::Step;
 
 /// The entities whose events wait, and the changes that are in order.
 #[derive(Default)]
@@ -24,6 +27,8 @@ pub(super) struct Reorder {
     /// Of both.
     bytes: usize,
     ready_bytes: usize,
+    /// Their events wait for [`Reorder::align`], and so do all others of the same entities.
+    unaligned: Vec<KeyRange>,
 }
 
 #[derive(Default)]
@@ -88,10 +93,16 @@ impl Reorder {
                     waiting.slots.entry(slot).or_default().push_back(group);
                 }
             }
+            self.settle(id, waiting, now);
+        }
+    }
+
+    fn settle(&mut self, id: String, mut waiting: Waiting, now: Duration) {
+        if !waiting.lies_in(&self.unaligned) {
             self.advance(&id, &mut waiting, now);
-            if !waiting.locator.is_empty() || !waiting.slots.is_empty() {
-                self.waiting.insert(id, waiting);
-            }
+        }
+        if !waiting.locator.is_empty() || !waiting.slots.is_empty() {
+            self.waiting.insert(id, waiting);
         }
     }
 
@@ -102,19 +113,11 @@ impl Reorder {
 
     /// For each marker and locator with events that wait, the revision of the first.
     pub(super) fn held(&self) -> impl Iterator<Item = (Bytes, u64)> {
-        self.waiting.values().flat_map(|waiting| {
-            let slots = waiting
-                .slots
-                .values()
-                .filter_map(|queue| queue.front()?.0.first());
-            let slots = slots.map(|it| {
-                (
-                    it.pair.key.slice_ref(marker_of(&it.pair.key)),
-                    it.pair.mod_revision,
-                )
-            });
-            slots.chain(waiting.locator.front().map(|it| (it.key.clone(), it.revision)))
-        })
+        self.waiting.values().flat_map(Waiting::firsts)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -159,6 +162,20 @@ impl Reorder {
 }
 
 impl Waiting {
+    fn firsts(&self) -> impl Iterator<Item = (Bytes, u64)> {
+        let slots = self
+            .slots
+            .values()
+            .filter_map(|queue| Some(queue.front()?.place()));
+        slots.chain(self.locator.front().map(|it| (it.key.clone(), it.revision)))
+    }
+
+    fn lies_in(&self, ranges: &[KeyRange]) -> bool {
+        ranges
+            .iter()
+            .any(|range| self.firsts().any(|(key, _)| range.contains(&key)))
+    }
+
     /// The slots that the entity leaves and enters in the next transition, once both have reported that.
     fn matched(&self) -> Option<[Option<u32>; 2]> {
         let next = self.locator.front()?;
@@ -197,6 +214,12 @@ impl Transition {
 }
 
 impl Revision {
+    /// Its marker and its number.
+    fn place(&self) -> (Bytes, u64) {
+        let pair = &self.0[0].pair;
+        (pair.key.slice_ref(marker_of(&pair.key)), pair.mod_revision)
+    }
+
     /// A marker is the first key of its revision. One that is put again stays.
     fn edge(&self) -> Option<Edge> {
         let marker = &self.0.first().filter(|event| !event.pair.key.contains(&0))?.pair;

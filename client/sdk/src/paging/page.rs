@@ -1,5 +1,7 @@
 //! One page of a range, from one shard.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
 use bytes::Bytes;
 
 use crate::client::{Client, misread};
@@ -43,6 +45,9 @@ pub(super) struct PageRequest {
     pub(super) bytes_max: u32,
     /// The page may be empty if its first pair exceeds `bytes_max`.
     pub(super) is_ahead: bool,
+    /// How many [`Page::starts`] are wanted.
+    pub(super) pages_ahead: usize,
+    pub(super) is_passive: bool,
 }
 
 #[derive(Default)]
@@ -58,6 +63,8 @@ pub(crate) struct Page {
     pub(super) ends_shard: bool,
     /// What is left of the requested range.
     pub(super) rest: Option<KeyRange>,
+    /// They divide the beginning of `rest` into pages like this one.
+    pub(super) starts: Vec<Bytes>,
 }
 
 impl Order {
@@ -97,7 +104,23 @@ impl Order {
 }
 
 impl PageRequest {
-    pub(super) async fn send(self, client: &Client) -> Result<Page, Failure> {
+    /// The pages of a round share the link, so the rate is measured by all that it has `received`.
+    pub(super) async fn send(self, client: &Client, received: &AtomicUsize) -> Result<Page, Failure> {
+        let (config, size) = (client.config(), &client.shared().page_size);
+        let began = config.clock.now();
+        let page = self.fetch(client).await?;
+        let (now, bytes) = (config.clock.now(), page.bytes());
+        let total = received.fetch_add(bytes, Relaxed) + bytes;
+        size.record(
+            total,
+            now.saturating_sub(began),
+            config.retry.attempt_timeout,
+            now,
+        );
+        Ok(page)
+    }
+
+    async fn fetch(self, client: &Client) -> Result<Page, Failure> {
         let (revision, at_cut) = match self.at {
             At::Present => (0, None),
             At::Revision(revision) => (revision, None),
@@ -145,6 +168,7 @@ impl PageRequest {
             at_cut,
             ends_shard,
             rest,
+            starts: found.page_starts,
         })
     }
 
@@ -158,6 +182,8 @@ impl PageRequest {
             count_only: self.content == Content::Count,
             bytes_max: self.bytes_max,
             read_ahead: self.is_ahead,
+            pages_ahead: self.pages_ahead as u32,
+            passive: self.is_passive,
         };
         match self.content {
             Content::Pairs => Operation::Scan(scan),
@@ -167,8 +193,24 @@ impl PageRequest {
 }
 
 impl Page {
+    /// Takes the ranges of the following pages off the front of `rest`.
+    pub(super) fn take_following(&mut self) -> Vec<KeyRange> {
+        let mut following = Vec::new();
+        for start in std::mem::take(&mut self.starts) {
+            if let Some(rest) = self
+                .rest
+                .as_mut()
+                .filter(|it| it.start < start && it.contains(&start))
+            {
+                following.push(between(&rest.start, &start));
+                rest.start = start;
+            }
+        }
+        following
+    }
+
     /// Of keys and values.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.pairs
             .iter()
             .map(|pair| pair.key.len() + pair.value.len())

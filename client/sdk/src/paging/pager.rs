@@ -5,13 +5,15 @@
 //! in a later round, the nearest first. A scan with a limit widens in three rounds: one shard, then as many as that
 //! shard's keys suggest, then all.
 //!
+//! A scan of a snapshot also reads ahead within a shard, whose host tells where the following pages begin.
+//!
 //! Each request is a task, so a caller that pauses holds nothing but memory. The caller waits only for the page
 //! that it needs, and sees no failure of any other.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -28,6 +30,8 @@ const WIDTH_MAX: usize = 512;
 /// The same for the second round of a scan with a limit.
 const ESTIMATE_MIN: usize = 4;
 const ESTIMATE_MAX: usize = 32;
+/// Pages of one shard that a round reads.
+const DEPTH_MAX: usize = 32;
 const AHEAD_BYTES_DEFAULT: usize = 8 << 20;
 const SHARE_BYTES_MIN: usize = 512;
 const SHARE_GROWTH: usize = 4;
@@ -39,6 +43,8 @@ pub(crate) struct Pager {
     pub(crate) client: Client,
     /// Bounds the pages that are requested before they are needed.
     pub(crate) ahead_bytes_max: usize,
+    /// Whether it reads a snapshot, which is no use of the entities in it.
+    pub(crate) is_of_snapshot: bool,
     order: Order,
     content: Content,
     /// What has not been returned, in the order of the scan.
@@ -80,6 +86,7 @@ impl Pager {
         Self {
             client,
             ahead_bytes_max: AHEAD_BYTES_DEFAULT,
+            is_of_snapshot: false,
             order: Order::Ascending,
             content: Content::Pairs,
             slots: pieces
@@ -197,8 +204,12 @@ impl Pager {
             attempts: 1,
             cause: error.to_string(),
         })??;
+        let (following, at) = (page.take_following(), slot.at);
+        // Later pairs may be larger.
+        let alike_bytes = (page.bytes() + page.pairs.len() * PAIR_BYTES) * 5 / 4;
         let state = match self.content {
             _ if page.ends_shard => State::Unread,
+            _ if !following.is_empty() => State::Begun { bytes: alike_bytes },
             Content::Count => State::Begun { bytes },
             Content::Pairs | Content::Keys => State::Begun {
                 bytes: bytes * SHARE_GROWTH,
@@ -214,6 +225,10 @@ impl Pager {
             if let Some(rest) = rest {
                 self.slots.insert(index + 1, rest);
             }
+            for range in following.into_iter().rev() {
+                let state = State::Begun { bytes: alike_bytes };
+                self.slots.insert(index + 1, Slot { range, at, state });
+            }
         } else if let Some(rest) = rest {
             slot.state = rest.state;
         }
@@ -222,11 +237,7 @@ impl Pager {
 
     fn begin_round(&mut self, mut wanted: usize) {
         self.settle_finished(usize::MAX);
-        let page_bytes = self
-            .client
-            .shared()
-            .page_size
-            .bytes(self.client.config().clock.now()) as usize;
+        let page_bytes = self.client.page_bytes();
         let held: usize = self.slots.iter().map(Slot::held_bytes).sum();
         let mut room = page_bytes
             .min(self.ahead_bytes_max / 2)
@@ -250,7 +261,7 @@ impl Pager {
             };
             if wanted > 0 && bytes <= room {
                 room -= bytes;
-                self.request(index, wanted.min(bytes / PAIR_BYTES), bytes, &received);
+                self.request(index, wanted, bytes, &received);
             }
         }
     }
@@ -303,33 +314,30 @@ impl Pager {
         count - 1
     }
 
-    /// The pages of a round share the link, so the rate is measured by all that it has `received`.
-    fn request(&mut self, index: usize, limit: usize, bytes: usize, received: &Arc<AtomicUsize>) {
+    fn request(&mut self, index: usize, wanted: usize, bytes: usize, received: &Arc<AtomicUsize>) {
         let (slot, client, received) = (&mut self.slots[index], self.client.clone(), Arc::clone(received));
+        let full = client.config().limits.scan_page_pairs.max(1) as usize;
+        let limit = match index {
+            0 => wanted.min(full),
+            _ => wanted.min(full).min(bytes / PAIR_BYTES),
+        };
+        let reads_ahead = self.is_of_snapshot && self.ahead_bytes_max > 0 && limit == full;
         let request = PageRequest {
             range: slot.range.clone(),
             at: slot.at,
             order: self.order,
             content: self.content,
-            limit: limit.min(client.config().limits.scan_page_pairs.max(1) as usize) as u32,
+            limit: limit as u32,
             bytes_max: bytes as u32,
             is_ahead: index > 0,
+            pages_ahead: match reads_ahead {
+                true => (wanted / full).saturating_sub(2).min(DEPTH_MAX),
+                false => 0,
+            },
+            is_passive: self.is_of_snapshot,
         };
         let mut task = JoinSet::new();
-        task.spawn(async move {
-            let (config, size) = (client.config(), &client.shared().page_size);
-            let began = config.clock.now();
-            let page = request.send(&client).await?;
-            let (now, bytes) = (config.clock.now(), page.bytes());
-            let total = received.fetch_add(bytes, Relaxed) + bytes;
-            size.record(
-                total,
-                now.saturating_sub(began),
-                config.retry.attempt_timeout,
-                now,
-            );
-            Ok(page)
-        });
+        task.spawn(async move { request.send(&client, &received).await });
         slot.state = State::Reading { task, bytes };
     }
 }

@@ -43,6 +43,13 @@ impl PageSize {
     }
 }
 
+impl crate::Client {
+    /// What one round of requests should fetch over this client's link.
+    pub(crate) fn page_bytes(&self) -> usize {
+        self.shared().page_size.bytes(self.config().clock.now()) as usize
+    }
+}
+
 /// The size of the page that replaces one that did not arrive.
 pub(crate) fn after_timeout(bytes: u32) -> u32 {
     (bytes / 4).clamp(BYTES_MIN, BYTES_INITIAL).min(bytes)

@@ -1,4 +1,4 @@
-//! What a backup needs while some shards are lost: a way to find them, and a cut of the others.
+//! What a backup or a collection's watch needs while some shards are lost: a way to find them, and a cut of the others.
 //!
 //! A prepared part whose anchor lies in a lost shard cannot be resolved, so its locks would prevent every cut. This cut
 //! passes such locks, and names the shards that have them. Every other transaction is in it whole or not at all.
@@ -24,8 +24,17 @@ pub struct AvailableCut {
 impl Client {
     /// A cut of all keys outside `lost`, which pauses writes as a [snapshot](Self::snapshot) does.
     pub fn cut_without<'a>(&'a self, lost: &'a [KeyRange]) -> BoxFuture<'a, Result<AvailableCut, ReadError>> {
+        self.cut_of(KeyRange::all(), lost)
+    }
+
+    /// The same for some keys. If it meets a lock, it also needs the right to read `lost`.
+    pub(crate) fn cut_of<'a>(
+        &'a self,
+        keys: KeyRange,
+        lost: &'a [KeyRange],
+    ) -> BoxFuture<'a, Result<AvailableCut, ReadError>> {
         Box::pin(async move {
-            let mut gates = Gates::without(self, lost);
+            let mut gates = Gates::without(self, keys, lost);
             let cut = gates.cut(&Budget::new(self), Hold::Nothing).await;
             Ok(AvailableCut {
                 cut: cut.map_err(|failure| self.failed(failure))?,
@@ -50,6 +59,14 @@ impl Client {
 }
 
 impl AvailableCut {
+    /// All keys in order, those that it leaves out at revision 0.
+    pub(crate) fn pieces(&self) -> Vec<(KeyRange, u64)> {
+        let all = [(KeyRange::all(), 0)]
+            .into_iter()
+            .chain(self.cut.0.iter().cloned());
+        RangeMap::from_iter(all).iter().cloned().collect()
+    }
+
     /// The revision of `range`; `None` unless that is the same for all of its available keys.
     #[must_use]
     pub fn revision_of(&self, range: &KeyRange) -> Option<u64> {

@@ -113,9 +113,9 @@ impl Gates {
         }
     }
 
-    /// For a reader of all keys outside `lost`.
-    pub(super) fn without(client: &Client, lost: &[KeyRange]) -> Self {
-        let mut gates = Self::of_reader(client, vec![KeyRange::all()]);
+    /// For a reader of the `keys` outside `lost`.
+    pub(super) fn without(client: &Client, keys: KeyRange, lost: &[KeyRange]) -> Self {
+        let mut gates = Self::of_reader(client, vec![keys]);
         lost.iter().for_each(|range| gates.ranges.remove(range));
         let disjoint = RangeMap::from_iter(lost.iter().map(|range| (range.clone(), ())));
         let runs = disjoint.iter().map(|(range, ())| KeyRun {

@@ -67,6 +67,21 @@ impl Keeper {
         }
     }
 
+    /// Keeps the changes of each key from its revision on, and those of the other keys in its shard.
+    pub(crate) fn keep_changes(client: &Client, firsts: impl Iterator<Item = (bytes::Bytes, u64)>) {
+        let mut by_shard = BTreeMap::new();
+        for (key, revision) in firsts {
+            let oldest = by_shard
+                .entry(client.locate(&key).shard_id)
+                .or_insert((revision, key.clone()));
+            *oldest = oldest.clone().min((revision, key));
+        }
+        let pieces = by_shard
+            .into_values()
+            .map(|(first, key)| (single(&key), first.saturating_sub(1)));
+        Self::new(client, Arc::new(Cut(pieces.collect()))).note_read();
+    }
+
     /// For a snapshot that has just been taken, which is not due for an interval.
     pub(super) fn of_fresh(client: &Client, cut: Arc<Cut>) -> Self {
         let keeper = Self::new(client, cut);
@@ -101,7 +116,11 @@ impl Keeper {
         let client = self.client.with_deadline(INTERVAL);
         let reads = self.cut.0.iter().flat_map(|(range, revision)| {
             let first_keys = client.parts_of(range).into_iter().map(|part| single(&part.start));
-            first_keys.map(|key| Scan::new(&client, [(key, At::Cut(*revision))], 1).keys_only())
+            first_keys.map(|key| {
+                Scan::new(&client, [(key, At::Cut(*revision))], 1)
+                    .keys_only()
+                    .of_snapshot()
+            })
         });
         stream::iter(Vec::from_iter(reads))
             .for_each_concurrent(READS_AT_ONCE, async |scan| drop(scan.collect().await))

@@ -92,6 +92,18 @@ impl Snapshot {
         .keeping(self.keeper.clone())
     }
 
+    /// The beginning of `range` that has one revision, for a caller that reads it itself.
+    pub(crate) fn first_piece(&self, range: &KeyRange) -> Result<(KeyRange, At), ReadError> {
+        let (piece, revision) = self.cut.first_piece(range).ok_or(TokenError::OutOfRange)?;
+        self.keeper.note_read();
+        Ok((piece, At::Cut(revision)))
+    }
+
+    /// Counts as being read until the task is dropped.
+    pub(crate) fn keep_reading(&self) -> tokio::task::JoinSet<()> {
+        self.keeper.clone().keep_reading()
+    }
+
     /// The number of the snapshot's keys that lie in `range`.
     pub async fn count(&self, range: KeyRange) -> Result<u64, ReadError> {
         self.scan(range, usize::MAX).count().await

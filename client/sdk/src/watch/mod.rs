@@ -11,12 +11,14 @@ mod attempt;
 mod options;
 mod outage;
 mod part;
+mod partial;
 mod points;
 mod running;
 mod stream;
 
 pub(crate) use options::common;
 pub use options::{Event, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate};
+pub(crate) use partial::Needs;
 pub use points::WatchItem;
 pub(crate) use running::OUTAGE_MIN;
 pub use running::Watch;

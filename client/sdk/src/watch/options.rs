@@ -72,6 +72,18 @@ pub struct WatchUpdate {
 pub struct WatchPosition(pub(super) proto::WatchPosition);
 
 impl WatchPosition {
+    /// `pieces` are in key order, without gaps.
+    pub(crate) fn of(pieces: Vec<(KeyRange, u64)>) -> Self {
+        let part = |(KeyRange { start, end }, revision)| proto::WatchedPart {
+            start,
+            end,
+            shard_id: 0,
+            revision,
+        };
+        let parts = pieces.into_iter().map(part).collect();
+        Self(proto::WatchPosition { parts })
+    }
+
     /// For keeping.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
@@ -131,6 +143,13 @@ impl WatchPosition {
         let after = self.0.parts.partition_point(|part| part.start <= key);
         if let Some(part) = after.checked_sub(1).map(|at| &mut self.0.parts[at]) {
             part.revision = part.revision.min(revision.saturating_sub(1));
+        }
+    }
+
+    /// Takes the further of the two in each part. Each must lie within one of the other's.
+    pub(crate) fn raise_to(&mut self, other: &Self) {
+        for part in &mut self.0.parts {
+            part.revision = part.revision.max(other.revision_of(&part.start).unwrap_or(0));
         }
     }
 

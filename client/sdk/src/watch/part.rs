@@ -7,6 +7,9 @@ use bytes::Bytes;
 use super::{attempt::Missed, outage::Outage, stream::WatchStream};
 use crate::{operation::KeyRange, retry::Backoff};
 
+/// A part that has failed for this long is lacking. Most changes of a home take less.
+const LACKING_AFTER: Duration = Duration::from_secs(2);
+
 /// A part and what is being done about it.
 pub(super) struct Part {
     pub(super) range: KeyRange,
@@ -14,6 +17,10 @@ pub(super) struct Part {
     pub(super) shard_id: u64,
     /// Told up to here; `None`: it begins with what comes.
     pub(super) after: Option<u64>,
+    /// Without `after`, it begins with the changes since this Unix time instead.
+    pub(super) since_ms: Option<u64>,
+    /// When it began to fail, on the client's clock.
+    pub(super) down_since: Option<Duration>,
     /// Later changes wait for the next consistent point.
     pub(super) ceiling: u64,
     pub(super) state: State,
@@ -65,6 +72,8 @@ impl Part {
             range,
             shard_id: 0,
             after,
+            since_ms: None,
+            down_since: None,
             ceiling: u64::MAX,
             state: State::Waiting {
                 until: Duration::ZERO,
@@ -84,6 +93,8 @@ impl Part {
             end: std::mem::replace(&mut self.range.end, at.clone()),
         };
         Self {
+            since_ms: self.since_ms,
+            down_since: self.down_since,
             ceiling: self.ceiling,
             ..Self::new(rest, self.after, backoff)
         }
@@ -106,6 +117,10 @@ impl Part {
         matches!(self.state, State::Running { .. } | State::Full | State::AtCeiling)
     }
 
+    pub(super) fn is_lacking(&self, now: Duration) -> bool {
+        self.down_since.is_some_and(|since| now >= since + LACKING_AFTER)
+    }
+
     /// When something is to be done about it, on the client's clock.
     pub(super) fn due(&self) -> Option<Duration> {
         match &self.state {
@@ -118,6 +133,7 @@ impl Part {
     pub(super) fn start(&mut self, revision: u64, backoff: Backoff) {
         self.after.get_or_insert(revision);
         self.failures = 0;
+        self.down_since = None;
         self.outage = Outage::default();
         self.denied_by = None;
         self.backoff = backoff;
@@ -148,6 +164,7 @@ impl Part {
             _ => self.backoff.next(),
         };
         self.failures += 1;
+        self.down_since.get_or_insert(now);
         self.state = State::Waiting { until: now + pause };
     }
 }

@@ -83,18 +83,11 @@ impl Client {
     /// # Errors
     /// [`WatchError::Invalid`] for a token of another cluster.
     pub fn after_snapshot(&self, token: &SnapshotToken) -> Result<WatchFrom, WatchError> {
-        let part = |(KeyRange { start, end }, revision)| proto::WatchedPart {
-            start,
-            end,
-            shard_id: 0,
-            revision,
-        };
-        let parts = token
-            .within(self.shared(), &token.range())?
-            .into_iter()
-            .map(part)
-            .collect();
-        Ok(WatchFrom::Position(WatchPosition(proto::WatchPosition { parts })))
+        Ok(WatchFrom::Position(self.position_of(token)?))
+    }
+
+    pub(crate) fn position_of(&self, token: &SnapshotToken) -> Result<WatchPosition, WatchError> {
+        Ok(WatchPosition::of(token.within(self.shared(), &token.range())?))
     }
 }
 
@@ -160,7 +153,7 @@ impl Part {
         self.after.unwrap_or(0) < self.ceiling
     }
 
-    fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         self.state = State::Waiting {
             until: Duration::ZERO,
         };

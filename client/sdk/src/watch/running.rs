@@ -25,6 +25,7 @@ use super::{
     options::{Event, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate, common},
     outage::Outage,
     part::{Attempt, Part, State},
+    partial::Needs,
     points::{Points, WatchItem},
 };
 use crate::{
@@ -51,7 +52,8 @@ pub struct Watch {
     /// See [`Watch::skipping_to`].
     skip_to: Bytes,
     /// By their first keys; together they are the watched range.
-    parts: BTreeMap<Bytes, Part>,
+    pub(super) parts: BTreeMap<Bytes, Part>,
+    pub(super) needs: Needs,
     /// The first key of the part that an attempt is for.
     attempts: BTreeMap<u64, Bytes>,
     next_attempt: u64,
@@ -113,6 +115,7 @@ impl Watch {
             with_previous: options.previous,
             skip_to: Bytes::new(),
             parts: parts.into_iter().map(part).collect(),
+            needs: Needs::All,
             attempts: BTreeMap::new(),
             next_attempt: 0,
             told,
@@ -142,7 +145,7 @@ impl Watch {
     }
 
     async fn started(&mut self) -> Result<(), WatchError> {
-        while !self.parts.values().all(Part::has_begun) {
+        while !self.has_begun() {
             if let Some(update) = self.step().await? {
                 self.ready.push_back(update);
             }
@@ -316,6 +319,8 @@ impl Watch {
                 return;
             }
             self.last_cause = "no answer within the time limit".to_owned();
+            let asked_at = now.saturating_sub(self.cluster.shared.config.retry.attempt_timeout);
+            part.down_since.get_or_insert(asked_at);
             part.retry(now);
             return;
         }
@@ -412,7 +417,12 @@ impl Watch {
             end: part.range.end.clone(),
             previous: self.with_previous,
             skip_to: self.skip_to.clone(),
-            from: Some(part.after.map_or(From::Now(true), From::After)),
+            from: Some(
+                part.after
+                    .map(From::After)
+                    .or(part.since_ms.map(From::SinceMs))
+                    .unwrap_or(From::Now(true)),
+            ),
         };
         let id = stream.start(call, listener)?;
         self.attempts.retain(|_, first| first != start);
@@ -434,6 +444,7 @@ impl Watch {
     /// What an attempt tells. That of an earlier one does not count any more.
     fn take(&mut self, attempt: u64, told: Told) -> Result<Option<WatchUpdate>, WatchError> {
         let now = self.now();
+        let goes_on = !matches!(told, Told::Events(_)) && self.outlasts_outage();
         let part = self
             .attempts
             .get(&attempt)
@@ -468,7 +479,7 @@ impl Watch {
                     cause,
                 },
                 _,
-            ) if part.outage.persists(now, self.patience) => {
+            ) if !goes_on && part.outage.persists(now, self.patience) => {
                 return Err(WatchError::Deadline { cause });
             }
             Told::Ended(setback, oldest) => (setback, oldest),
@@ -493,7 +504,7 @@ impl Watch {
         Ok(None)
     }
 
-    fn now(&self) -> Duration {
+    pub(super) fn now(&self) -> Duration {
         self.cluster.shared.config.clock.now()
     }
 }

@@ -71,7 +71,11 @@ fn needs_empty_entry(host: &Host, local: &LocalShard) -> bool {
 }
 
 pub(super) async fn propose_empty_entry(host: &Host, local: LocalShard) {
-    let entry = Rules::V8.encode_batch(local.next_timestamp_ms(host), []);
+    let stamped_ms = local.next_timestamp_ms(host);
+    let entry = match local.kept_after_outage(host) {
+        Some(_) => local.encode_batch(host, stamped_ms, []),
+        None => Rules::V8.encode_batch(stamped_ms, []),
+    };
     if let Ok(Err(error)) = tokio::time::timeout(PROPOSAL_TIMEOUT, local.group.propose(entry)).await {
         tracing::debug!(shard = %local.group.id(), %error, "the shard's clock was not advanced");
     }

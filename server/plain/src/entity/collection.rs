@@ -14,12 +14,15 @@ use super::watch::{change_bytes, event_of};
 use crate::backend::{Call, Proxy};
 use crate::error::{CallError, InvalidRequest};
 use crate::memory::page_values;
-use crate::outbox::Outbox;
+use crate::outbox::{Outbox, RESPONSE_EVENTS_MAX};
 use crate::proto::collection_watch_request::Position;
 use crate::proto::{
-    CollectionEvent, CollectionPair, CollectionScanRequest, CollectionScanResponse, CollectionWatchRequest,
-    CollectionWatchResponse,
+    CollectionEvent, CollectionGap, CollectionPair, CollectionScanRequest, CollectionScanResponse,
+    CollectionWatchRequest, CollectionWatchResponse,
 };
+
+/// The memory for each pair of a large page while it is read: the pair, a marker and a locator.
+const READING_PAIR_BYTES: usize = 512;
 
 pub(crate) async fn scan(
     call: Call,
@@ -33,11 +36,25 @@ pub(crate) async fn scan(
         true => None,
     };
     let read = || async {
+        // Without room for reading a large page, the caller gets a small one.
+        let limit = request.limit.min(CollectionPage::PAIRS_MAX);
+        let further = limit.saturating_sub(CollectionPage::PAIRS_DEFAULT) as usize;
+        let reserve = || {
+            call.account
+                .try_reserve(Stage::Response, further * READING_PAIR_BYTES)
+                .ok()
+        };
+        let room = (further > 0).then(reserve).flatten();
+        let limit = if room.is_some() {
+            limit
+        } else {
+            limit.min(CollectionPage::PAIRS_DEFAULT)
+        };
         let collection = call.client().collection(&request.collection)?;
-        let page = collection.scan(request.start.clone(), request.limit, snapshot.as_ref());
+        let page = collection.scan(request.start.clone(), limit, snapshot.as_ref());
         Ok(CollectionScanResponse {
             snapshot: snapshot.as_ref().map(SnapshotToken::to_bytes).unwrap_or_default(),
-            ..fitted(page.await?)
+            ..fitted(page.await?).await
         })
     };
     call.read_values(page_values(request.limit), read).await
@@ -47,7 +64,7 @@ fn parse(token: &[u8]) -> Result<SnapshotToken, InvalidRequest> {
     Ok(SnapshotToken::from_bytes(token)?)
 }
 
-fn fitted(page: CollectionPage) -> CollectionScanResponse {
+async fn fitted(page: CollectionPage) -> CollectionScanResponse {
     let (mut response, mut budget) = (CollectionScanResponse::default(), PageBudget::default());
     response.next = page.next.unwrap_or_default();
     for (id, pair) in page.pairs {
@@ -61,6 +78,9 @@ fn fitted(page: CollectionPage) -> CollectionScanResponse {
             break;
         }
         response.pairs.push(pair);
+        if response.pairs.len().is_multiple_of(RESPONSE_EVENTS_MAX) {
+            tokio::task::yield_now().await;
+        }
     }
     response
 }
@@ -88,6 +108,7 @@ async fn watch(call: Call, request: CollectionWatchRequest, bytes_max: u64) -> R
     let created = CollectionWatchResponse {
         created: true,
         resume_token: watch.token(),
+        lacking: lacking(&watch),
         ..CollectionWatchResponse::default()
     };
     outbox.push(&created, None);
@@ -105,8 +126,8 @@ async fn forward(
     loop {
         let changes = watch.next().await?;
         let is_progress = changes.is_empty();
-        let token = watch.token();
-        let mut bytes = token.len();
+        let (token, gaps) = (watch.token(), lacking(&watch));
+        let mut bytes = token.len() + gaps.iter().map(Message::encoded_len).sum::<usize>();
         for (id, change) in &changes {
             bytes += id.len() + change_bytes(change);
         }
@@ -122,6 +143,7 @@ async fn forward(
                         events,
                         fragment,
                         resume_token: if fragment { Bytes::new() } else { token.clone() },
+                        lacking: if fragment { Vec::new() } else { gaps.clone() },
                         ..CollectionWatchResponse::default()
                     };
                 outbox
@@ -137,6 +159,16 @@ async fn forward(
             }
         }
     }
+}
+
+fn lacking(watch: &CollectionWatch) -> Vec<CollectionGap> {
+    let gaps = watch.lacking().iter().map(|gap| CollectionGap {
+        slot: gap.slot,
+        region: gap.region.clone(),
+        start: gap.start.clone(),
+        end: gap.end.clone(),
+    });
+    gaps.collect()
 }
 
 fn collection_event((id, change): (String, Change)) -> CollectionEvent {

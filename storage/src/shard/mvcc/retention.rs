@@ -24,6 +24,10 @@ const IDLE_ENTRIES_MAX: u64 = 8;
 /// For how long after it was first kept a snapshot can be kept again.
 const KEPT_MS_MAX: u64 = 3_600_000;
 
+/// The step and the length of [`Retention::timeline`].
+const TIMELINE_STEP_MS: u64 = 1_000;
+const TIMELINE_AGES_MAX: usize = 1_024;
+
 /// Where the shard stood at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Age {
@@ -46,6 +50,8 @@ pub(crate) struct Retention {
     ages: VecDeque<Age>,
     /// Where the shard stood when snapshots were kept, ascending. It remembers the ages that keeping has reset.
     kept: VecDeque<Age>,
+    /// Like `ages`, but finer, and not reset by keeping. Not replicated: it only tells watches where to begin.
+    timeline: VecDeque<Age>,
     floor: u64,
     /// Not replicated.
     compacted_floor: u64,
@@ -60,6 +66,7 @@ impl Retention {
             retention_ms,
             ages: VecDeque::new(),
             kept: VecDeque::new(),
+            timeline: VecDeque::new(),
             floor: 0,
             compacted_floor: 0,
             strains: Vec::new(),
@@ -85,6 +92,7 @@ impl Retention {
             retention_ms,
             ages: ages.iter().map(age).collect(),
             kept: kept.iter().map(age).collect(),
+            timeline: VecDeque::new(),
             floor,
             compacted_floor: 0,
             strains: strains.iter().map(strain).collect(),
@@ -100,6 +108,7 @@ impl Retention {
     /// Dates `revision` by the entry at `last_ms` if the next one, at `clock_ms`, follows a pause. The last writes
     /// before a pause would otherwise need an entry of their own to get an age, which wakes a hibernating group.
     pub(crate) fn resume(&mut self, last_ms: u64, clock_ms: u64, revision: u64) {
+        self.extend_timeline(last_ms, clock_ms, revision);
         let is_pause = clock_ms.saturating_sub(last_ms) >= self.retention_ms / IDLE_ENTRIES_MAX;
         if is_pause && self.ages.back().is_some_and(|last| last.revision < revision) {
             self.ages.push_back(Age {
@@ -107,6 +116,29 @@ impl Retention {
                 revision,
             });
         }
+    }
+
+    fn extend_timeline(&mut self, last_ms: u64, clock_ms: u64, revision: u64) {
+        let is_new = self.timeline.back().is_none_or(|last| last.revision < revision);
+        if is_new && clock_ms / TIMELINE_STEP_MS > last_ms / TIMELINE_STEP_MS {
+            self.timeline.push_back(Age {
+                at_ms: last_ms,
+                revision,
+            });
+        }
+        let floor = self.floor;
+        let is_full = self.timeline.len() > TIMELINE_AGES_MAX;
+        self.timeline.pop_front_if(|age| is_full || age.revision < floor);
+    }
+
+    /// The latest revision that is known to have been written by `at_ms`.
+    pub(crate) fn revision_by(&self, at_ms: u64) -> u64 {
+        let earlier = self
+            .ages
+            .iter()
+            .chain(&self.timeline)
+            .filter(|age| age.at_ms <= at_ms);
+        earlier.map(|age| age.revision).max().unwrap_or(0)
     }
 
     /// Takes note that the shard stands at `revision` at `clock_ms`, which never goes back.
@@ -213,6 +245,7 @@ impl Retention {
         self.floor = self.floor.min(other.floor);
         self.ages.clear();
         self.kept.clear();
+        self.timeline.clear();
         self.drop_outgrown();
     }
 
@@ -361,6 +394,20 @@ mod tests {
             retention.observe(clock_ms, 2);
             assert_eq!(retention.floor(), floor);
         }
+    }
+
+    #[test]
+    fn the_revision_before_an_outage_is_known_after_it() {
+        let mut retention = Retention::new(60_000);
+        let mut last_ms = 0;
+        for (revision, clock_ms) in (0..).zip([1_000, 1_100, 1_200, 900_000, 900_100, 905_000]) {
+            retention.resume(last_ms, clock_ms, revision);
+            retention.keep(0, clock_ms, revision);
+            retention.observe(clock_ms, revision + 1);
+            last_ms = clock_ms;
+        }
+        let found = [1_100, 1_200, 899_999, 902_000].map(|at_ms| retention.revision_by(at_ms));
+        assert_eq!(found, [0, 3, 3, 5]);
     }
 
     #[test]

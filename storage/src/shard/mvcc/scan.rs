@@ -194,6 +194,32 @@ impl ShardStore {
         Ok(page)
     }
 
+    /// Where the pages after the next would begin, if each had as many keys as `page`. None unless the limit has ended
+    /// that. The lock is released after each.
+    pub fn page_starts(
+        &self,
+        query: &ScanQuery,
+        page: &ScanPage,
+        pages_max: usize,
+    ) -> Result<Vec<Bytes>, ReadError> {
+        let is_full = page.pairs.len() == query.limit && query.order == ScanOrder::Ascending;
+        let (mut starts, mut next) = (Vec::new(), page.next.clone().filter(|_| is_full));
+        while let Some(start) = next.filter(|_| starts.len() < pages_max) {
+            cached::will_block()?;
+            let rest = ScanQuery {
+                span: KeyRun::new(&start, &query.span.end),
+                content: ScanContent::Count,
+                ..query.clone()
+            };
+            next = self
+                .read_span(&rest, |inner, reach| select(inner, &rest, reach))?
+                .0
+                .next;
+            starts.extend(next.clone());
+        }
+        Ok(starts)
+    }
+
     /// Pairs of `[start, end)` at the revision `at`, in key order. An `end` of `None` means the shard's.
     pub fn scan_at(
         &self,

@@ -95,6 +95,11 @@ impl Stamp {
 }
 
 impl Clock {
+    /// Whether the latest stamp is from this term.
+    pub(in crate::shard) fn is_of_term(&self, term: u64) -> bool {
+        self.term == term
+    }
+
     /// Takes the stamp of an entry of `term`, and returns the milliseconds that have certainly passed.
     pub(super) fn tick(&mut self, stamp: &Stamp, term: u64) -> u64 {
         let continues = (self.term, self.run) == (stamp.term, stamp.run) && stamp.term == term;

@@ -78,6 +78,7 @@ impl LocalShard {
 
     pub(crate) fn stamp(&self, host: &Host) -> Stamp {
         let (term, unix_ms) = (self.group.leading_term().unwrap_or(0), agreed_unix_ms(host));
+        let keeps_revision = self.kept_after_outage(host);
         let mut state = sync::lock(&self.ttl_timer.0);
         Stamp {
             term,
@@ -86,7 +87,7 @@ impl LocalShard {
                 .get_or_insert_with(|| unix_ms ^ host.id().0.reverse_bits()),
             uptime_ms: host.uptime().as_millis() as u64,
             unix_ms,
-            keeps_revision: None,
+            keeps_revision,
             observed: state.observed,
             expires_keys: false,
             lifts_lease_limit: host.config().limits.leases_max == LEASES_UNLIMITED

@@ -20,6 +20,7 @@ use crate::host::{Host, LocalShard};
 
 /// The keys that one page counts.
 const COUNTED_KEYS_MAX: usize = 1 << 16;
+const PAGES_AHEAD_MAX: usize = 64;
 
 /// Smaller slices, which only tests have, do not shorten a page further.
 const PAGE_KEYS_MIN: usize = 128;
@@ -228,13 +229,18 @@ fn serve_scan(
     request: &Request,
     scan: &client::proto::Scan,
 ) -> Option<Reply> {
-    let page = local
-        .store
-        .scan_page(&scan_query(host, request, scan))
-        .transpose()?;
+    let query = scan_query(host, request, scan);
+    let page = local.store.scan_page(&query).transpose()?.and_then(|page| {
+        let pages_max = (scan.pages_ahead as usize)
+            .min(PAGES_AHEAD_MAX)
+            .min(COUNTED_KEYS_MAX / query.limit.max(1));
+        Ok((local.store.page_starts(&query, &page, pages_max)?, page))
+    });
     Some(match page {
-        Ok(page) if let Some(missed) = markers::missed(local, request, &scan.start, page.revision) => missed,
-        Ok(page) => {
+        Ok((_, page)) if let Some(missed) = markers::missed(local, request, &scan.start, page.revision) => {
+            missed
+        }
+        Ok((page_starts, page)) => {
             let bytes = page
                 .pairs
                 .iter()
@@ -249,7 +255,7 @@ fn serve_scan(
                 &scan.start,
                 bytes,
             );
-            reply::scan(request.id, scan, page)
+            reply::scan(request.id, scan, page, page_starts)
         }
         Err(e) => reply::read_failed(request.id, &e),
     })

@@ -146,7 +146,7 @@ fn is_scan_of_collection(host: &Host, request: &Request) -> bool {
             .strip_prefix(name.as_bytes())
             .is_some_and(|rest| rest.starts_with(b"/"))
     };
-    layout::parse_range(&scan.start, &scan.end).is_none()
+    (scan.passive || layout::parse_range(&scan.start, &scan.end).is_none())
         && host.map().collections.iter().any(|it| is_claimed(&it.name))
 }
 

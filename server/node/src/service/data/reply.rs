@@ -74,12 +74,18 @@ pub(crate) fn get(id: u64, revision: u64, pair: Option<storage::shard::KeyValue>
     }
 }
 
-pub(crate) fn scan(id: u64, request: &client::proto::Scan, page: ScanPage) -> Reply {
+pub(crate) fn scan(
+    id: u64,
+    request: &client::proto::Scan,
+    page: ScanPage,
+    page_starts: Vec<bytes::Bytes>,
+) -> Reply {
     let result = ScanResult {
         pairs: page.pairs.into_iter().map(key_value).collect(),
         next: page.next.unwrap_or_default(),
         reverse: request.reverse,
         count: page.count,
+        page_starts,
     };
     Reply {
         id,

@@ -151,7 +151,7 @@ async fn answer_in_turn(
 
 fn keys_visited(reply: &Reply) -> usize {
     match &reply.result {
-        Some(Answer::Scan(page)) => page.pairs.len() + page.count as usize,
+        Some(Answer::Scan(page)) => page.pairs.len() * (1 + page.page_starts.len()) + page.count as usize,
         Some(Answer::History(history)) => history.versions.len(),
         Some(Answer::Validate(found)) => found.keys as usize,
         _ => 0,

@@ -29,15 +29,23 @@ struct Next {
     is_near: bool,
 }
 
-/// Tells a watch what it has missed.
+/// Tells a watch what it has missed. While that takes further pages, it is kept like a snapshot that is being read. So is
+/// the watch's start, since its client may drop what it has not processed, and start again.
 pub(super) async fn catch_up(host: Host, local: LocalShard, number: u64, mut watch: Watch) {
     let mut next = Next {
         room_bytes: FIRST_PAGE_BYTES,
         is_near: false,
     };
+    let began_after = watch.after;
     while !local.feed.arrive(number, &watch) {
         match step(&host, &local, number, &mut watch, next).await {
-            Ok(following) => next = following,
+            Ok(following) => {
+                if !following.is_near && !next.is_near {
+                    host.keep_snapshot(&local, began_after);
+                    host.keep_snapshot(&local, watch.after);
+                }
+                next = following;
+            }
             Err(End::Unwanted) => return local.feed.stop(number),
             Err(End::Told { error, oldest }) => {
                 local.feed.stop(number);

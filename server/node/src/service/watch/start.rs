@@ -130,20 +130,21 @@ fn range_of(shard: &ShardRange, call: &StartWatch) -> Result<KeyRange, NotStarte
 fn after_of(local: &LocalShard, range: &KeyRange, from: Option<From>) -> Result<u64, NotStarted> {
     let end = (!range.end.is_empty()).then_some(&range.end[..]);
     let oldest = local.store.oldest_revision(&range.start, end);
-    match from {
-        Some(From::After(after)) if after < oldest => Err(NotStarted {
-            error: problem(
-                Code::Compacted,
-                format!(
-                    "changes after revision {after} are compacted, the oldest to start after is {oldest}"
-                ),
-            ),
-            oldest,
-        }),
-        Some(From::After(after)) => Ok(after),
-        Some(From::Now(true)) => Ok(local.store.revision()),
+    let after = match from {
+        Some(From::After(after)) => after,
+        Some(From::SinceMs(at_ms)) => local.store.revision_by(at_ms),
+        Some(From::Now(true)) => return Ok(local.store.revision()),
         Some(From::Now(false)) | None => {
-            Err(NotStarted::new(problem(Code::Invalid, "a watch says from where")))
+            return Err(NotStarted::new(problem(Code::Invalid, "a watch says from where")));
         }
+    };
+    if after >= oldest {
+        return Ok(after);
     }
+    let message =
+        format!("changes after revision {after} are compacted, the oldest to start after is {oldest}");
+    Err(NotStarted {
+        error: problem(Code::Compacted, message),
+        oldest,
+    })
 }
