@@ -57,14 +57,7 @@ impl Entity {
         prefix: impl Into<Bytes>,
         from: Option<ResumeToken>,
     ) -> BoxFuture<'_, Result<EntityChanges, EntityError>> {
-        self.changes_in(KeyRange::prefix(prefix.into()), from)
-    }
-
-    fn changes_in(
-        &self,
-        range: KeyRange,
-        from: Option<ResumeToken>,
-    ) -> BoxFuture<'_, Result<EntityChanges, EntityError>> {
+        let range = KeyRange::prefix(prefix.into());
         Box::pin(async move {
             let entity = self
                 .through(&self.client.with_read_mode(ReadMode::Index))

@@ -38,7 +38,7 @@ pub(super) enum Step {
 }
 
 impl Stay {
-    /// `None`: as [`Step::Lost`].
+    /// `None`: the position is compacted.
     pub(super) fn open<'f>(
         entity: &'f Entity,
         range: &'f KeyRange,
@@ -57,8 +57,11 @@ impl Stay {
                 }
                 None => Watch::new(cluster, single(&entity.locator_key()), options)?,
             };
-            let watch = unless_lost(watch.begin(entity.client.deadline()).await)?;
-            Ok(watch.map(|watch| Self {
+            let watch = match watch.begin(entity.client.deadline()).await {
+                Err(WatchError::Compacted { .. }) => return Ok(None),
+                begun => begun?,
+            };
+            Ok(Some(Self {
                 watch,
                 range: range.clone(),
                 slot,
@@ -72,8 +75,10 @@ impl Stay {
         if let Some(end) = self.end.take() {
             return Ok(Step::Ended(end));
         }
-        let Some(update) = unless_lost(self.watch.next().await)? else {
-            return Ok(Step::Lost);
+        let update = match self.watch.next().await {
+            // A revision may be too large for the host. Any other refusal recurs when a stay is opened.
+            Err(WatchError::Compacted { .. } | WatchError::Invalid { .. }) => return Ok(Step::Lost),
+            update => update?,
         };
         let (mut events, mut revision) = (update.events, update.revision);
         if let Some(last) = events.iter().find(|event| self.is_end(event)) {
@@ -114,14 +119,6 @@ impl Stay {
         };
         let wanted = events.into_iter().filter(is_wanted);
         wanted.map(|event| change(slot, event)).collect()
-    }
-}
-
-fn unless_lost<T>(result: Result<T, WatchError>) -> Result<Option<T>, WatchError> {
-    match result {
-        // Any refusal other than a revision's size recurs when the entity is read again.
-        Err(WatchError::Compacted { .. } | WatchError::Invalid { .. }) => Ok(None),
-        other => other.map(Some),
     }
 }
 
