@@ -127,7 +127,7 @@ async fn forward(
         let changes = watch.next().await?;
         let is_progress = changes.is_empty();
         let (token, gaps) = (watch.token(), lacking(&watch));
-        let mut bytes = token.len() + gaps.iter().map(Message::encoded_len).sum::<usize>();
+        let mut bytes = token.len() + gaps.iter().map(prost::Message::encoded_len).sum::<usize>();
         for (id, change) in &changes {
             bytes += id.len() + change_bytes(change);
         }
