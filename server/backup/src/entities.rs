@@ -214,7 +214,15 @@ impl SavedEntity {
     }
 
     /// Creates the entity in the slot of its saved region, if that is still open. One that exists keeps its place.
-    pub(crate) async fn create(&self, entity: &Entity) -> Result<(), EntityError> {
+    pub(crate) async fn create(&self, client: &Client, entity: &Entity) -> Result<(), EntityError> {
+        let (collection, id) = (entity.collection(), entity.id());
+        // A partial point may have left it listed without its keys. Only then is it repaired, which reads every slot.
+        if let Some(listed) = entity.locate().await?
+            && let stored = client.get(marker(collection, listed.slot, id)).await
+            && stored.map_err(EntityError::Read)?.pair.is_none()
+        {
+            client.collection(collection)?.repair(id).await?;
+        }
         if entity.create().await?
             && let Some(now) = entity.locate().await?
         {

@@ -251,7 +251,7 @@ impl<'a> Join<'a> {
             return Ok(tally);
         };
         if self.writer.is_some() {
-            saved.create(&entity).await?;
+            saved.create(self.client, &entity).await?;
         }
         self.join(saved.pairs(chain)?, live).await
     }

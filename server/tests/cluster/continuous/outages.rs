@@ -120,6 +120,19 @@ async fn a_lost_region_makes_points_partial_until_it_returns() {
         )),
         "2\n2\n0\n4\n"
     );
+    let before = follower
+        .points()
+        .into_iter()
+        .rfind(|it| it["partial"] == false)
+        .unwrap();
+    let bob = format!(
+        "g backup restore repo --at {} --widen --entity users/bob",
+        before["time"]
+    );
+    assert_eq!(
+        sh.run(&format!("{there}; {bob} >&2; g kv --entity users/bob get k")),
+        "1\n"
+    );
 
     cluster.hosts[1].start("");
     sh.run("retry g kv delete t2; retry g kv put m 1");
