@@ -72,6 +72,9 @@ def test_a_listing_is_continued_across_moves_and_connections(
         db.entity("users", "x").changes(resume_token=token),
     ):
         pass
+    for length in 200_000, 5_000_000:
+        with pytest.raises(InvalidError, match="prefix"), ann.changes(bytes(length)):
+            pass
     with pytest.raises(PreconditionError), db.entity("nothing", "x").changes():
         pass
     with pytest.raises(ValueError, match="resume_token"):

@@ -11,18 +11,22 @@ import queue
 from google.protobuf.message import Message
 
 from ._connection import Connection, Metadata
-from ._errors import UnavailableError, from_code
+from ._errors import InvalidError, UnavailableError, from_code
 from ._stream import Call, Inbox
 from .store.v1 import store_pb2 as pb
 
 # No further batch is queued for a reader that is this far behind.
 BEHIND_BYTES_MAX = 256 * 1024
+# A message beyond the host's limit would end all watches. A host takes no prefix that is even half as long.
+REQUEST_BYTES_MAX = 260 * 1024
 
 
 class SharedCall(Inbox):
     """One watch in the shared stream."""
 
     def __init__(self, connection: Connection, metadata: Metadata, request: pb.EntityChangesRequest) -> None:
+        if request.ByteSize() > REQUEST_BYTES_MAX:
+            raise InvalidError("the prefix, the token or the entity's name is too long")
         super().__init__(connection)
         self._arrived = asyncio.Event()
         self._is_within_batch = False

@@ -18,6 +18,8 @@ use crate::{KeyRange, ReadError, ReadMode, WatchError};
 
 /// After so long without an answer from where the entity is expected, it is looked for in all slots.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// No key can be as long.
+const PREFIX_BYTES_MAX: usize = 128 << 10;
 
 /// What [`EntityChanges`] delivers at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,6 +61,11 @@ impl Entity {
     ) -> BoxFuture<'_, Result<EntityChanges, EntityError>> {
         let range = KeyRange::prefix(prefix.into());
         Box::pin(async move {
+            if range.start.len() > PREFIX_BYTES_MAX {
+                return Err(EntityError::invalid(format!(
+                    "a prefix may have {PREFIX_BYTES_MAX} bytes"
+                )));
+            }
             let entity = self
                 .through(&self.client.with_read_mode(ReadMode::Index))
                 .passive();
