@@ -333,6 +333,8 @@ const MUTANTS: [Mutant; 116] = [
     of("B162", &[GREEDY]),
     of("B163", &[GREEDY]),
     of("B170", &[Recipe::Script("lowered-limits-spare-stored-keys")]),
+    of("B171", &[Recipe::ClusterTests("outages::a_watch_goes_on")]),
+    of("B172", &[Recipe::Script("a-feed-outlasts-lost-regions")]),
     of(
         "B173",
         &[Recipe::ClusterTests("continuous::outages::a_lost_region")],

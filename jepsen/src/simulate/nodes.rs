@@ -409,7 +409,12 @@ impl Operator {
             tokio::time::sleep(PAUSE).await;
         }
         // Without this goal the rules refuse most shifts.
-        if plan.faults.contains(&FaultClass::Placement) && self.chance.permille(700) {
+        let shifts = plan.faults.contains(&FaultClass::Placement) && self.chance.permille(700);
+        // And no slot is lost with its region.
+        if shifts
+            || plan.faults.contains(&FaultClass::RegionLoss)
+                && plan.parts.has(crate::swarm::Part::EntityWatch)
+        {
             let request = ChangeRulesRequest {
                 survive: Survive::Zone.into(),
                 ..ChangeRulesRequest::default()

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use client::{Client, KeyRange, ReadError};
+use client::{Client, KeyRange, ReadError, WatchOptions};
 
 use super::compat::query;
 use super::harness::{Cluster, eventually};
@@ -95,4 +95,26 @@ async fn reads_of_one_shard_by_token_keep_the_others_through_changing_clients() 
     client.put("z", "new").await.unwrap();
     outlast_retention(&client, async || assert_eq!(read("a").await.unwrap(), "old")).await;
     assert_eq!(read("z").await.unwrap(), "old");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_is_catching_up_keeps_its_start() {
+    let cluster = Cluster::start_with(1, 2, &SETTINGS).await;
+    let client = cluster.client().await;
+    // `idle` lies in the other shard.
+    let (key, keys) = (&b"\xf0"[..], KeyRange::prefix(&b"\xf0"[..]));
+    client.put(key, "old").await.unwrap();
+    let token = client.snapshot(keys.clone()).await.unwrap().token();
+    for _ in 0..8 {
+        client.put(key, vec![b'v'; 20_000]).await.unwrap();
+    }
+    let options = WatchOptions {
+        from: client.after_snapshot(&token).unwrap(),
+        previous: false,
+    };
+    let read_a_little = async || {
+        let mut watch = client.watch(keys.clone(), options.clone()).await.unwrap();
+        watch.next().await.unwrap();
+    };
+    outlast_retention(&client, read_a_little).await;
 }

@@ -302,6 +302,49 @@ mod tests {
     }
 
     #[test]
+    fn a_start_that_divides_moves_is_aligned() {
+        let everything = crate::WatchPosition::of(vec![(KeyRange::all(), u64::MAX)]);
+        // Each stream has missed none or some of its events before the last two moves.
+        for missed in 0..27_usize {
+            let mut history = History::default();
+            let places = [
+                None,
+                Some(0),
+                Some(1),
+                Some(0),
+                Some(0),
+                Some(1),
+                Some(1),
+                Some(2),
+                Some(2),
+            ];
+            for (value, pair) in (1..).zip(places.windows(2)) {
+                history.change("x", pair[0], pair[1], value);
+            }
+            let mut reorder = Reorder::resumed(vec![KeyRange::all()], &[]);
+            for (digit, stream) in [(0, 0), (1, 1), (2, DIRECTORY)] {
+                let events = history.streams[stream]
+                    .drain(..)
+                    .skip(missed / 3_usize.pow(digit) % 3);
+                reorder.push(events.flatten().collect(), Duration::ZERO);
+            }
+            reorder.push(history.streams[2].drain(..).flatten().collect(), Duration::ZERO);
+            assert!(reorder.take_ready().is_empty());
+            reorder.align(&everything, Duration::ZERO);
+            let values = reorder.take_ready().into_iter().map(|(_, change)| match change {
+                Change::Put(pair) => pair.value[0],
+                Change::Delete(_) => 0,
+            });
+            let values = Vec::from_iter(values);
+            assert!(
+                values == [4, 6, 8] || values == [1, 4, 6, 8],
+                "{missed}: {values:?}"
+            );
+            assert!(reorder.is_empty() && reorder.bytes() == 0, "{missed}");
+        }
+    }
+
+    #[test]
     fn any_interleaving_of_the_streams_gives_each_entitys_changes_in_order() {
         for seed in 0..300_u64 {
             let mut state = seed;

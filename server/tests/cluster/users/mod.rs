@@ -7,6 +7,7 @@ mod jurisdictions;
 mod large;
 mod learning;
 mod limits;
+mod outages;
 mod own_shards;
 mod reconciliation;
 mod support;

@@ -4,11 +4,12 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use client::SnapshotToken;
 use client::entity::{Change, Collection, CollectionFrom};
+use client::{Client, ClientConfig, KeyRange, SnapshotToken};
 use serde_json::{Value, json};
 
 use super::support::{REGIONS, fill, three_regions};
+use crate::harness::PATIENCE;
 use crate::http::fetch;
 
 const USERS: usize = 12;
@@ -27,8 +28,16 @@ async fn scan(users: &Collection, limit: u32, at: Option<&SnapshotToken>) -> Vec
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scans_and_a_resumed_watch_miss_nothing_while_users_move() {
-    let (_cluster, _sh, client) = three_regions().await;
+    let (cluster, _sh, client) = three_regions().await;
     let users = client.collection("users").unwrap();
+    // Its scans divide entities among several pages.
+    let mut config = ClientConfig::new(cluster.addresses());
+    (config.deadline, config.limits.scan_page_pairs) = (PATIENCE, 20);
+    let paged = Client::connect(config)
+        .await
+        .unwrap()
+        .collection("users")
+        .unwrap();
     let entities = Vec::from_iter((0..USERS).map(|id| users.entity(&id.to_string()).unwrap()));
     for (number, entity) in entities.iter().enumerate() {
         fill(
@@ -56,8 +65,10 @@ async fn scans_and_a_resumed_watch_miss_nothing_while_users_move() {
     let scanning = async {
         for limit in [7, 50, 1_000].into_iter().cycle().take_while(|_| !is_done.get()) {
             assert_eq!(scan(&users, limit, Some(&snapshot)).await, before);
-            let keys = scan(&users, limit, None).await.into_iter().map(|(key, _)| key);
-            assert!(keys.eq(before.iter().map(|(key, _)| key.clone())), "{limit}");
+            for users in [&users, &paged] {
+                let keys = scan(users, limit, None).await.into_iter().map(|(key, _)| key);
+                assert!(keys.eq(before.iter().map(|(key, _)| key.clone())), "{limit}");
+            }
         }
     };
     let following = async {
@@ -87,6 +98,60 @@ async fn scans_and_a_resumed_watch_miss_nothing_while_users_move() {
     }
     let deleted = ["k00000", "k00001", "visits"].map(|key| ("2".to_owned(), Change::Delete(key.into())));
     assert_eq!(changes, deleted);
+}
+
+#[tokio::test]
+async fn long_scans_read_many_pages_at_once() {
+    let (cluster, _sh, client) = three_regions().await;
+    let mut expected = Vec::new();
+    for number in 0..30 {
+        let (id, keys) = (
+            format!("{number:02}"),
+            if number % 10 == 4 { 400 } else { number % 3 },
+        );
+        let entity = client.entity("users", &id).unwrap();
+        entity.create().await.unwrap();
+        entity.move_to(REGIONS[number as usize % 3]).await.unwrap();
+        fill(&client, &entity, 0..keys, 1).await;
+        let pair = |key: u32| {
+            (
+                (id.clone(), Bytes::from(format!("k{key:05}"))),
+                Bytes::from(vec![key as u8]),
+            )
+        };
+        expected.extend((0..keys).map(pair));
+    }
+    let mut config = ClientConfig::new(cluster.addresses());
+    (config.deadline, config.limits.scan_page_pairs) = (PATIENCE, 10);
+    (config.retry.attempt_timeout, config.transport.keep_alive_interval) = (PATIENCE * 8, PATIENCE);
+    let client = Client::connect(config).await.unwrap();
+    let users = client.collection("users").unwrap();
+    let snapshot = users.snapshot().await.unwrap();
+    // On one thread, the requests of a round share a frame to each host.
+    let frames = || client.stats().frames;
+    for at in [None, Some(&snapshot)] {
+        for limit in [25, 170] {
+            assert_eq!(scan(&users, limit, at).await, expected);
+        }
+        let (before, mut count) = (frames(), 0);
+        let mut pages = users.scan_all(Bytes::new(), u64::MAX, at).unwrap();
+        while let Some(pairs) = pages.next().await.unwrap() {
+            count += pairs.len();
+        }
+        assert!(
+            count == expected.len() && frames() - before < 40,
+            "{count} in {}",
+            frames() - before
+        );
+    }
+    let (before, slots) = (frames(), KeyRange::prefix("users/at/"));
+    let stored = client
+        .snapshot_at(&snapshot, slots.clone())
+        .unwrap()
+        .scan(slots.clone(), usize::MAX);
+    let stored = stored.collect().await.unwrap();
+    assert!(frames() - before < 40, "{}", frames() - before);
+    assert_eq!(stored, client.scan(slots, usize::MAX).collect().await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,7 @@ pub(in crate::swarm) mod appends;
 mod changes;
 mod history;
 pub(in crate::swarm) mod large;
+mod latecomers;
 pub(in crate::swarm) mod learning;
 pub(in crate::swarm) mod own_shards;
 mod regions;

@@ -16,11 +16,12 @@ use futures_util::future::{join, join_all};
 
 use super::changes::Reader;
 use super::history::text;
+use super::latecomers::Latecomers;
 use super::regions::{COLLECTION, Regions};
 use crate::swarm::applications::Run;
 
-const ENTITIES: usize = 3;
-const SEQUENCE: &str = "sequence";
+pub(super) const ENTITIES: usize = 3;
+pub(super) const SEQUENCE: &str = "sequence";
 const DESTROYED_AT: i64 = 5;
 /// Two such transactions make the first entity's moves staged.
 const KEYS_PER_TRANSACTION: usize = 65;
@@ -45,6 +46,7 @@ pub(in crate::swarm) async fn work(run: &Run<'_>) {
         copy: RefCell::default(),
     };
     let readers = Vec::from_iter((0..ENTITIES).map(|number| Reader::new(regions, number)));
+    let latecomers = Latecomers::new(regions);
     let writing = async {
         let writers = join_all((0..ENTITIES).map(|number| keep_writing(regions, number)));
         join(writers, keep_moving(regions)).await;
@@ -52,11 +54,13 @@ pub(in crate::swarm) async fn work(run: &Run<'_>) {
         for reader in &readers {
             run.settle("the changes", async || reader.compare().await).await;
         }
+        Box::pin(latecomers.check()).await;
     };
     tokio::select! {
         biased;
         () = Box::pin(writing) => {}
         () = Box::pin(follower.keep_following()) => {}
+        () = Box::pin(latecomers.keep_following()) => {}
         _ = join_all(readers.iter().map(Reader::keep_following)) => {}
     }
     regions.check_layout().await;
@@ -163,6 +167,9 @@ impl Follower<'_> {
                 };
                 run.report(&id, apply(&mut self.copy.borrow_mut(), &id, key, value));
                 run.note("events");
+                if !watch.lacking().is_empty() {
+                    run.note("events-in-outage");
+                }
             }
         }
     }
