@@ -33,7 +33,8 @@ impl ShardStore {
     /// Brings the values that the batch may return into the row cache.
     pub(super) fn cache_results(&self, batch: &Batch, fetched: &mut Fetched) -> Result<(), ReadError> {
         let returned = Vec::from_iter(batch.operations().flat_map(returned));
-        if returned.is_empty() {
+        // A frozen shard executes nothing, so its entries are never sliced.
+        if returned.is_empty() || self.is_frozen() {
             return Ok(());
         }
         let locate = |inner: &Inner| {
