@@ -49,6 +49,8 @@ pub enum Feature {
     RetryOutcomes,
     /// Appends.
     Append,
+    /// Transactions of plain gRPC and JSON by `Read` and `Commit`.
+    Commit,
     /// The changes of a part of an entity, in plain gRPC and JSON.
     EntityChanges,
     /// Read modes in plain gRPC and JSON.
@@ -72,6 +74,7 @@ impl Feature {
         Self::Passive,
         Self::RetryOutcomes,
         Self::Append,
+        Self::Commit,
         Self::EntityChanges,
         Self::ReadModes,
         Self::PartialFeeds,
@@ -93,6 +96,7 @@ impl Feature {
             Self::Passive => "passive",
             Self::RetryOutcomes => "retry_outcomes",
             Self::Append => "append",
+            Self::Commit => "commit",
             Self::EntityChanges => "entity_changes",
             Self::ReadModes => "read_modes",
             Self::PartialFeeds => "partial_feeds",
@@ -105,6 +109,7 @@ impl Feature {
         match self {
             Self::RetryOutcomes
             | Self::Append
+            | Self::Commit
             | Self::EntityChanges
             | Self::ReadModes
             | Self::PartialFeeds => 9,

@@ -30,6 +30,8 @@ pub(crate) enum CallError {
         "the deadline passed while waiting for the lock: repeat the request, whose request_id keeps its place"
     )]
     StillWaiting,
+    #[error("the lock {} is no longer held, so nothing was committed", quoted(.name))]
+    RequiredLockLost { name: Bytes },
     #[error(transparent)]
     Lock(LockError),
     #[error(transparent)]
@@ -59,6 +61,12 @@ pub(crate) enum InvalidRequest {
     InTransaction(&'static str),
     #[error("request_id has {bytes} bytes, and the limit is {limit}")]
     LongRequestId { bytes: usize, limit: usize },
+    #[error("the request has {count} {what}, and the limit is {limit}")]
+    TooMany {
+        what: &'static str,
+        count: usize,
+        limit: usize,
+    },
     #[error("start is after end")]
     ReversedRange,
     #[error("prefix, start and end select no key")]
@@ -112,7 +120,7 @@ impl CallError {
             _ if self.is_clean_timeout() => Code::DeadlineExceeded,
             Self::Write(Write::UnknownOutcome { .. }) => Code::DeadlineExceeded,
             Self::StillWaiting => Code::DeadlineExceeded,
-            Self::Lock(LockError::NotHeld) => Code::NotFound,
+            Self::Lock(LockError::NotHeld) | Self::RequiredLockLost { .. } => Code::NotFound,
             Self::Entity(EntityError::UnknownCollection { .. }) | Self::NotMoved(_) => {
                 Code::FailedPrecondition
             }

@@ -44,6 +44,8 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
         "Delete" => call.reply(proxy.delete(call.request()?).await?).await,
         "Scan" => call.reply(proxy.scan(call.request()?).await?).await,
         "Txn" => call.reply(proxy.txn(call.request()?).await?).await,
+        "Read" => call.reply(proxy.read(call.request()?).await?).await,
+        "Commit" => call.reply(proxy.commit(call.request()?).await?).await,
         "Watch" => Ok(call.stream(watch::open(proxy, call.request()?).await?)),
         "LeaseGrant" => call.reply(proxy.lease_grant(call.request()?).await?).await,
         "LeaseKeepAlive" => call.reply(proxy.lease_keep_alive(call.request()?).await?).await,

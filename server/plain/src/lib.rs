@@ -9,6 +9,7 @@
 mod add;
 mod append;
 mod backend;
+mod commit;
 mod entity;
 mod error;
 mod features;

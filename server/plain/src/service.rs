@@ -99,6 +99,15 @@ impl Store for Proxy {
         self.timed(CallKind::Transaction, request, txn::txn).await
     }
 
+    async fn read(&self, request: Request<proto::ReadRequest>) -> Reply<proto::ReadResponse> {
+        self.timed(CallKind::Get, request, crate::commit::read).await
+    }
+
+    async fn commit(&self, request: Request<proto::CommitRequest>) -> Reply<proto::CommitResponse> {
+        self.timed(CallKind::Transaction, request, crate::commit::commit)
+            .await
+    }
+
     async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Messages<proto::WatchResponse>> {
         Ok(stream_response(watch::open(self, request).await?))
     }

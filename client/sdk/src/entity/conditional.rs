@@ -26,7 +26,7 @@ use crate::txn::{
 use crate::{Client, KeyRange};
 
 /// Each costs a read in every attempt.
-const ENTITIES_MAX: usize = 1_000;
+pub(super) const ENTITIES_MAX: usize = 1_000;
 
 impl Client {
     /// Like [`Client::transact`], over up to 1,000 entities and any plain keys.

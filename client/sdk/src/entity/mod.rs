@@ -9,6 +9,8 @@
 //! # }
 //! ```
 
+#[doc(hidden)]
+pub mod detached;
 pub mod layout;
 
 mod carry;

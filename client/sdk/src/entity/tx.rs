@@ -186,11 +186,11 @@ impl TxEntity {
         })?)
     }
 
-    fn is_present(&self) -> bool {
+    pub(super) fn is_present(&self) -> bool {
         self.attempt.entities.lock().places[&self.locator_key].exists
     }
 
-    fn remove(&self) {
+    pub(super) fn remove(&self) {
         if self.is_present() {
             let KeyRange { start, mut end } = self.marker.whole();
             // Seeded bug B96: a destroyed entity leaves keys behind.
@@ -276,6 +276,11 @@ impl TxEntity {
             self.write_locator(State::Deleted);
         }
         Terms::owned_by(&self.marker.key, request_id.clone())
+    }
+
+    /// Takes the entity's place as given, unless the attempt knows one. The caller adds the reads that show it.
+    pub(super) fn assume(attempt: &Arc<Attempt>, entity: &Entity, slot: u32, exists: bool) -> Self {
+        Self::at(attempt, entity, Place { slot, exists })
     }
 
     fn at(attempt: &Arc<Attempt>, entity: &Entity, place: Place) -> Self {

@@ -310,7 +310,7 @@ fn hull(part: &TxnPart) -> KeyRange {
 }
 
 /// The first key of a range. No key is empty.
-pub(super) fn anchor_in(range: &KeyRange) -> Bytes {
+pub(crate) fn anchor_in(range: &KeyRange) -> Bytes {
     range.start.clone().max(Bytes::from_static(&[0]))
 }
 
@@ -336,6 +336,18 @@ pub(crate) fn cancel(key: &[u8]) -> Operation {
 }
 
 impl Committed {
+    /// The keys of the `appends` that were committed, by this request or by an earlier copy.
+    pub(crate) async fn take_keys(
+        &mut self,
+        budget: &Budget,
+        appends: Vec<Put>,
+    ) -> Result<Vec<Bytes>, Failure> {
+        match self.appended_keys.take() {
+            Some(keys) => Ok(keys),
+            None => keys_of(budget, appends, self.append_number).await,
+        }
+    }
+
     fn add(&mut self, part: &TxnPart, result: TransactionResult) {
         match &mut self.results {
             Some(results) if !result.replayed || part.writes.is_empty() => {

@@ -16,7 +16,7 @@ use super::queue::{Footprint, check_rights};
 use super::revisions::{Executed, Revisions, Wait};
 use super::run::{Contender, Retries};
 use super::spans::{RangeMap, between, has_keys, single, written_by};
-use super::tx::{Attempt, bytes_of};
+use super::tx::{Attempt, Read, bytes_of};
 use super::unchanged::{are_unchanged, compared_ranges, is_range};
 use crate::append::{self, as_append};
 use crate::client::Client;
@@ -183,13 +183,8 @@ impl<'a> Plan<'a> {
         read: Vec<Option<Acted>>,
     ) -> Result<TransactionResult, Failure> {
         let acts = self.branch(done.succeeded);
-        let appended_keys = match done.appended_keys.take() {
-            Some(keys) => keys,
-            None => {
-                let appends = Vec::from_iter(acts.iter().filter_map(as_append).cloned());
-                append::keys_of(budget, appends, done.append_number).await?
-            }
-        };
+        let appends = Vec::from_iter(acts.iter().filter_map(as_append).cloned());
+        let appended_keys = done.take_keys(budget, appends).await?;
         let results = done.results.take().map(|written| {
             let results = acts
                 .iter()
@@ -370,19 +365,50 @@ fn checked(list: &[Action]) -> Result<Vec<Act>, Failure> {
     }
 }
 
+/// A false outcome rests on one comparison alone, so changes to the other keys must not make it conflict.
 async fn all_hold(attempt: &Attempt, compares: &[Compare]) -> Result<bool, Failure> {
+    let mut reads = Vec::new();
     for compares in compares.chunks(GETS_AT_ONCE) {
-        let checks = Vec::from_iter(compares.iter().map(|compare| check(attempt, compare)));
-        if try_join_all(checks).await?.contains(&false) {
+        let keyed = compares.iter().filter(|compare| !is_range(compare));
+        let checks = Vec::from_iter(keyed.map(|compare| check(attempt, compare)));
+        let (held, mut failed): (Vec<_>, Vec<_>) = try_join_all(checks)
+            .await?
+            .into_iter()
+            .partition(|(finding, _)| *finding == Finding::Holds);
+        failed.sort_by_key(|(finding, _)| *finding != Finding::NeverAgain);
+        if let Some((finding, read)) = failed.into_iter().next() {
+            // A cut may precede the change.
+            if finding != Finding::NeverAgain || attempt.has_cut() {
+                attempt.note(read);
+            }
             return Ok(false);
         }
+        reads.extend(held.into_iter().map(|(_, read)| read));
     }
+    reads.into_iter().for_each(|read| attempt.note(read));
     Ok(true)
 }
 
+#[derive(PartialEq, Eq)]
+enum Finding {
+    Holds,
+    Fails,
+    /// It expects a revision that the key has left behind, and revisions never repeat.
+    NeverAgain,
+}
+
 /// Drops the stored value as it arrives, so that a chunk's values are never in memory together.
-async fn check(attempt: &Attempt, compare: &Compare) -> Result<bool, Failure> {
-    Ok(is_range(compare) || holds(compare, attempt.stored(compare.key.clone()).await?))
+async fn check(attempt: &Attempt, compare: &Compare) -> Result<(Finding, Read), Failure> {
+    let (pair, read) = attempt.fetch(compare.key.clone()).await?;
+    let is_past = compare.relation() == Relation::Equal
+        && matches!(compare.operand, Some(Operand::ModRevision(expected) | Operand::CreateRevision(expected))
+            if (1..=read.revision).contains(&expected));
+    let finding = match holds(compare, pair) {
+        true => Finding::Holds,
+        false if is_past => Finding::NeverAgain,
+        false => Finding::Fails,
+    };
+    Ok((finding, read))
 }
 
 /// Fails as soon as the reads that share `bytes` are far over the limit of results, instead of holding them all.

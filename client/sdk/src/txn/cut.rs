@@ -42,7 +42,7 @@ const DRAINS_MAX: u32 = 7;
 const TIMED_CLOSINGS_MAX: u32 = 3;
 
 /// Ranges with revisions.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Cut(pub(super) RangeMap<u64>);
 
 /// The gates over some ranges. They are opened when this is dropped.
@@ -131,6 +131,18 @@ impl Gates {
         let mut gates = Self::of_reader(client, ranges);
         (gates.token, gates.timed_closings_left) = (ticket, 0);
         gates
+    }
+
+    /// A writer's gates that another call has left closed.
+    pub(super) fn resume(client: &Client, ranges: Vec<KeyRange>, ticket: u64) -> Self {
+        let mut gates = Self::of_writer(client, ranges, ticket);
+        gates.may_be_closed = true;
+        gates
+    }
+
+    /// Leaves them as they are, for a later call. True if they may be closed.
+    pub(super) fn suspend(mut self) -> bool {
+        std::mem::take(&mut self.may_be_closed)
     }
 
     /// Takes a cut. The first two passes use `hold`, so idle ranges can have their cut without any gate.

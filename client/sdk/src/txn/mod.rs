@@ -3,6 +3,7 @@
 //! - [`tx`]: one attempt's reads and buffered writes. [`function`]: slips in their use. [`run`]: retries. [`queue`]: waiting for busy keys.
 //! - [`conditional`]: `transact` on top of both. [`unchanged`]: its range comparisons. [`revisions`]: those of its results.
 //! - [`commit`]: two-phase commit. [`cleanup`]: what follows the outcome. [`renewal`]: keeping a slow commit alive.
+//! - [`proof`] and [`ticket`]: an attempt and its retries, as a caller in another process carries them. [`sealed`]: their bytes.
 //! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them. [`available`]: a cut without lost shards.
 
 mod available;
@@ -15,29 +16,35 @@ mod error;
 mod function;
 mod keep;
 mod predict;
+mod proof;
 mod queue;
 mod renewal;
 mod revisions;
 mod run;
+mod sealed;
 mod snapshot;
 mod spans;
+mod ticket;
 mod token;
 mod tx;
 mod unchanged;
 
 pub use available::AvailableCut;
 pub(crate) use budget::Budget;
-pub(crate) use commit::{Coordinator, Terms, cancel};
+pub(crate) use commit::{Committed, Coordinator, Terms, anchor_in, cancel};
 pub(crate) use conditional::{Plan, check_range, earlier_outcome, recorded_outcome};
 pub use error::TxError;
 pub(crate) use function::refuse_within_function;
 pub(crate) use keep::Keeper;
+pub(crate) use proof::{Proof, Visit};
 pub(crate) use renewal::Committing;
 pub use revisions::Executed;
 pub(crate) use revisions::Wait;
 pub(crate) use run::{Contender, Retries};
+pub(crate) use sealed::SPANS_MAX;
 pub use snapshot::Snapshot;
 pub(crate) use spans::{between, single, written_by};
+pub(crate) use ticket::Ticket;
 pub(crate) use token::cluster_of;
 pub use token::{SnapshotToken, TokenError};
 pub use tx::Tx;

@@ -62,6 +62,24 @@ impl Place {
         }
     }
 
+    /// Continues the place that another call has left in the queues of `joined`. A ticket of 0 is yet to be drawn.
+    pub(super) fn resume(budget: Budget, ticket: u64, joined: Option<&Footprint>) -> Self {
+        let mut place = Self::new(budget);
+        place.ticket = Some(ticket).filter(|ticket| *ticket >= Enqueue::TICKET_MIN);
+        let requests = joined.map(|keys| place.divide(keys)).unwrap_or_default();
+        place.joined = requests.into_iter().map(|(shard, it)| (shard, it.key)).collect();
+        place
+    }
+
+    /// Stays in the queues, for a later call. Returns the ticket, and whether it is in any queue.
+    pub(super) fn suspend(mut self) -> (u64, bool) {
+        self.ticket();
+        (
+            self.ticket.unwrap_or(0),
+            !std::mem::take(&mut self.joined).is_empty(),
+        )
+    }
+
     /// Until a host has reported its clock, the transaction counts as the youngest.
     pub(super) fn ticket(&mut self) -> u64 {
         let shared = self.budget.client.shared();

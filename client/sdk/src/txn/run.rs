@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, Either, select};
 
 use super::budget::Budget;
 use super::commit::{Committed, Terms, commit};
-use super::cut::{Cut, Gates, pass};
+use super::cut::{Cut, Gates, UNKNOWN, pass};
 use super::error::TxError;
 use super::predict::Prediction;
 use super::queue::{Footprint, Place};
@@ -36,6 +36,41 @@ pub(crate) enum Contender {
     Queuing,
     /// A compare-and-set, of which only one can win. In a queue the losers would learn that one at a time.
     Racing,
+    /// It queues too, but its function runs in another process, so a failed commit must answer at once.
+    Detached,
+}
+
+/// What the next attempt needs to know of one that has conflicted.
+#[derive(Default)]
+pub(super) struct Failed {
+    pub(super) keys: Footprint,
+    pub(super) has_writes: bool,
+    pub(super) took: Duration,
+}
+
+/// How far a detached transaction's [`Retries`] have come.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Standing {
+    #[prost(fixed64, tag = "1")]
+    ticket: u64,
+    #[prost(uint32, tag = "2")]
+    retries: u32,
+    #[prost(uint32, tag = "3")]
+    queued_attempts: u32,
+    #[prost(bool, tag = "4")]
+    is_queued: bool,
+    #[prost(bool, tag = "5")]
+    has_gates: bool,
+}
+
+impl Failed {
+    pub(super) fn of(attempt: &Attempt, took: Duration) -> Self {
+        Self {
+            keys: attempt.footprint(),
+            has_writes: attempt.has_writes(),
+            took,
+        }
+    }
 }
 
 pub(crate) struct Retries {
@@ -151,9 +186,42 @@ impl Retries {
         }
     }
 
+    /// Continues a detached transaction within an attempt. `keys` are those of the attempt before.
+    pub(super) fn resume(budget: Budget, standing: &Standing, keys: &Footprint) -> Self {
+        let mut place = Place::resume(
+            budget.clone(),
+            standing.ticket,
+            standing.is_queued.then_some(keys),
+        );
+        let read = Vec::from_iter(keys.reads.iter().map(|(range, ())| range.clone()));
+        // The caller has its own limit, so its attempts count only as far as they lengthen the pause.
+        let attempts = standing.retries.min(BACKOFFS_MAX) + 1;
+        Self {
+            gates: standing
+                .has_gates
+                .then(|| Gates::resume(&budget.client, read, place.ticket())),
+            place,
+            attempts,
+            queued_attempts: standing.queued_attempts.min(u32::MAX / 2),
+            ..Self::new(budget, Contender::Detached)
+        }
+    }
+
+    /// Ends this call without giving up the places and gates.
+    pub(super) fn suspend(self) -> Standing {
+        let (ticket, is_queued) = self.place.suspend();
+        Standing {
+            ticket,
+            retries: self.attempts.saturating_sub(1),
+            queued_attempts: self.queued_attempts,
+            is_queued,
+            has_gates: self.gates.is_some_and(Gates::suspend),
+        }
+    }
+
     /// Queues before any conflict if the keys' shards were busy lately. True if it had to wait.
     pub(super) async fn queue_if_busy(&mut self, keys: impl Fn() -> Footprint) -> Result<bool, Failure> {
-        if self.contender == Contender::Racing || self.queued_attempts > 0 || !self.place.expects_wait(&keys)
+        if self.contender != Contender::Queuing || self.queued_attempts > 0 || !self.place.expects_wait(&keys)
         {
             return Ok(false);
         }
@@ -190,27 +258,29 @@ impl Retries {
     pub(crate) fn begin(&mut self) -> BoxFuture<'_, Result<Arc<Attempt>, Failure>> {
         Box::pin(async move {
             super::refuse_within_function(&self.budget.client.cluster)?;
-            // A reader that has conflicted needs no validation after one confirmed read, or at a cut.
-            let is_reader = self
-                .latest
-                .as_ref()
-                .is_some_and(|(failed, _)| !failed.has_writes());
-            let cut = match self.latest.take() {
-                Some((failed, left)) if !self.is_admitted => {
-                    self.escalate(&failed, left.saturating_sub(self.budget.left()))
-                        .await?
-                }
-                _ => Cut::default(),
-            };
-            self.attempts += 1;
-            self.queued_attempts += u32::from(self.is_admitted);
-            let attempt = match std::mem::take(&mut self.is_admitted) || !is_reader {
-                true => Attempt::unconfirmed(self.budget.clone(), cut, self.prediction.take()),
-                false => Attempt::new(self.budget.clone(), cut),
+            let left = self.budget.left();
+            let failed = self.latest.take();
+            let failed = failed.map(|(attempt, before)| Failed::of(&attempt, before.saturating_sub(left)));
+            let attempt = match self.admit(failed.as_ref()).await? {
+                (cut, false) => Attempt::unconfirmed(self.budget.clone(), cut, self.prediction.take()),
+                (cut, true) => Attempt::new(self.budget.clone(), cut),
             };
             self.latest = Some((Arc::clone(&attempt), self.budget.left()));
             Ok(attempt)
         })
+    }
+
+    /// Waits until an attempt may begin. Returns the cut at which it reads, and whether its reads ask the quorum.
+    pub(super) async fn admit(&mut self, failed: Option<&Failed>) -> Result<(Cut, bool), Failure> {
+        let cut = match failed {
+            Some(failed) if !self.is_admitted => self.escalate(failed).await?,
+            _ => Cut::default(),
+        };
+        self.attempts += 1;
+        self.queued_attempts += u32::from(self.is_admitted);
+        // A reader that has conflicted needs no validation after one confirmed read, or at a cut.
+        let is_reader = failed.is_some_and(|failed| !failed.has_writes);
+        Ok((cut, !std::mem::take(&mut self.is_admitted) && is_reader))
     }
 
     /// `None`: the attempt conflicts.
@@ -238,15 +308,11 @@ impl Retries {
     }
 
     /// Prepares the attempt after a conflict, and returns the cut at which it reads.
-    fn escalate<'f>(
-        &'f mut self,
-        failed: &'f Attempt,
-        took: Duration,
-    ) -> BoxFuture<'f, Result<Cut, Failure>> {
+    fn escalate<'f>(&'f mut self, failed: &'f Failed) -> BoxFuture<'f, Result<Cut, Failure>> {
         Box::pin(async move {
-            let queues = failed.has_writes()
-                && (self.contender == Contender::Queuing || self.attempts >= RACING_WRITES);
-            let pause = self.next_pause(took)?;
+            let queues =
+                failed.has_writes && (self.contender != Contender::Racing || self.attempts >= RACING_WRITES);
+            let pause = self.next_pause(failed.took)?;
             // A write that was already in the log can spoil the first attempt behind gates. Opening them would let
             // in the next, so they stay closed for one more.
             let kept = self
@@ -265,23 +331,28 @@ impl Retries {
                 self.budget.sleep(pause).await;
             }
             if queues {
-                self.place.wait(&failed.footprint(), self.attempts).await?;
+                let has_waited = self.place.wait(&failed.keys, self.attempts).await?;
+                // An empty queue will not help, and each attempt of such a caller takes more round trips.
+                if self.contender == Contender::Detached && !has_waited {
+                    self.queued_attempts = self.queued_attempts.max(1);
+                }
                 self.is_admitted = true;
             }
             let client = &self.budget.client;
-            let read = Vec::from_iter(failed.reads().iter().map(|(range, _)| range.clone()));
-            if !failed.has_writes() && self.attempts >= OPTIMISTIC_READS {
+            let read = Vec::from_iter(failed.keys.reads.iter().map(|(range, ())| range.clone()));
+            if !failed.has_writes && self.attempts >= OPTIMISTIC_READS {
                 Gates::of_reader(client, read)
                     .cut(&self.budget, Hold::Writes)
                     .await
             } else if queues && self.queued_attempts > 0 && !read.is_empty() {
                 // Gates over keys that it only reads are rationed. Shards pause a reader at a pass that holds nothing.
-                let written = failed.footprint().writes;
+                let written = &failed.keys.writes;
                 if read
                     .iter()
                     .any(|range| written.at(&range.start).is_none_or(|(own, ())| own != range))
                 {
-                    pass(&self.budget, &failed.reads(), 0, Hold::Nothing).await?;
+                    let spans = read.iter().map(|range| (range.clone(), UNKNOWN)).collect();
+                    pass(&self.budget, &spans, 0, Hold::Nothing).await?;
                 }
                 let gates = Gates::of_writer(client, read, self.place.ticket());
                 self.gates.insert(gates).cut(&self.budget, Hold::Writes).await

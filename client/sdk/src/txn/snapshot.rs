@@ -136,7 +136,7 @@ impl Cut {
 /// Reads at a revision or of the present. A shard is empty at revision 0, which on the wire means the
 /// present.
 impl Budget {
-    pub(super) async fn get(&self, key: Bytes, at: Option<u64>) -> Result<Fetched, Failure> {
+    pub(crate) async fn get(&self, key: Bytes, at: Option<u64>) -> Result<Fetched, Failure> {
         if at == Some(0) {
             return Ok(Fetched {
                 revision: 0,

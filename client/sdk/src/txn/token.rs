@@ -147,12 +147,12 @@ impl From<TokenError> for WatchError {
     }
 }
 
-fn write_key(key: &[u8], bytes: &mut Vec<u8>) {
+pub(super) fn write_key(key: &[u8], bytes: &mut Vec<u8>) {
     encode_varint(key.len() as u64, bytes);
     bytes.extend_from_slice(key);
 }
 
-fn read_key(body: &mut Bytes) -> Option<Bytes> {
+pub(super) fn read_key(body: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(decode_varint(body).ok()?).ok()?;
     (length <= body.len()).then(|| body.split_to(length))
 }

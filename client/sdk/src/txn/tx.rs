@@ -50,10 +50,16 @@ pub(crate) struct Attempt {
     log: Mutex<Log>,
 }
 
+#[derive(Debug)]
+pub(super) struct Read {
+    range: KeyRange,
+    pub(super) revision: u64,
+    at_cut: Option<u64>,
+}
+
 #[derive(Debug, Default)]
 struct Log {
-    reads: Vec<(KeyRange, u64)>,
-    reads_at_cut: usize,
+    reads: Vec<Read>,
     /// The bounds of a range delete are those of its entry, which later writes may have narrowed.
     writes: RangeMap<Act>,
     /// In their order.
@@ -195,6 +201,25 @@ impl Attempt {
     /// Reads a key without regard to buffered writes.
     pub(crate) fn stored(&self, key: Bytes) -> BoxFuture<'_, Result<Option<KeyValue>, Failure>> {
         Box::pin(async move {
+            let (pair, read) = self.fetch(key).await?;
+            self.note(read);
+            Ok(pair)
+        })
+    }
+
+    /// Reads a key as the buffered writes leave it. A put or deletion among them spares the read, and its conflicts.
+    pub(crate) async fn get_unless_replaced(&self, key: Bytes) -> Result<Option<KeyValue>, Failure> {
+        let is_replaced = self.log().writes.at(&key).is_some_and(|(_, act)| !is_add(act));
+        let stored = match is_replaced {
+            true => None,
+            false => self.stored(key.clone()).await?,
+        };
+        Ok(self.visible(&key, stored))
+    }
+
+    /// Like [`Self::stored`], but the commit validates the read only if it is [noted](Self::note).
+    pub(super) fn fetch(&self, key: Bytes) -> BoxFuture<'_, Result<(Option<KeyValue>, Read), Failure>> {
+        Box::pin(async move {
             self.before_read(&key).await;
             let range = single(&key);
             let mut at = self.cut.first_piece(&range).map(|(_, revision)| revision);
@@ -203,9 +228,26 @@ impl Attempt {
                 (at, found) = (None, self.budget.get(key, None).await);
             }
             let found = found?;
-            self.log().add_read(range, found.revision, at);
-            Ok(found.pair)
+            let read = Read {
+                range,
+                revision: found.revision,
+                at_cut: at,
+            };
+            Ok((found.pair, read))
         })
+    }
+
+    pub(super) fn note(&self, read: Read) {
+        self.note_read(read.range, read.revision, read.at_cut);
+    }
+
+    pub(super) fn note_read(&self, range: KeyRange, revision: u64, at_cut: Option<u64>) {
+        self.log().add_read(range, revision, at_cut);
+    }
+
+    /// Drops a read on which nothing rests.
+    pub(crate) fn forget_read(&self, range: &KeyRange) {
+        self.log().reads.retain(|read| read.range != *range);
     }
 
     pub(crate) fn visible(&self, key: &Bytes, stored: Option<KeyValue>) -> Option<KeyValue> {
@@ -295,7 +337,16 @@ impl Attempt {
     }
 
     pub(crate) fn add(&self, key: Bytes, stored: Option<KeyValue>, delta: i64) -> Result<i64, Failure> {
-        self.log().add(key, stored, delta)
+        self.log().add(adding(key, delta, Expiry::Never), stored)
+    }
+
+    /// Like [`Self::write`], but an add builds on the key's earlier write. It does not read the key.
+    pub(crate) fn write_in_order(&self, act: Act) -> Result<(), Failure> {
+        match act {
+            Act::Put(add) if add.add.is_some() => drop(self.log().add(add, None)?),
+            other => self.write(other),
+        }
+        Ok(())
     }
 
     pub(crate) fn write(&self, act: Act) {
@@ -334,7 +385,12 @@ impl Attempt {
 
     /// Of a key that was read twice, the earlier revision counts.
     pub(super) fn reads(&self) -> RangeMap<u64> {
-        let mut reads = self.log().reads.clone();
+        let mut reads = Vec::from_iter(
+            self.log()
+                .reads
+                .iter()
+                .map(|read| (read.range.clone(), read.revision)),
+        );
         reads.sort_by_key(|(_, revision)| Reverse(*revision));
         reads.into_iter().collect()
     }
@@ -355,7 +411,7 @@ impl Attempt {
 
     pub(super) fn footprint(&self) -> Footprint {
         let log = self.log();
-        let reads: RangeMap<()> = log.reads.iter().map(|(range, _)| (range.clone(), ())).collect();
+        let reads: RangeMap<()> = log.reads.iter().map(|read| (read.range.clone(), ())).collect();
         // Appends queue only if they follow a scan of their prefix, which makes them conflict.
         let appended = log.appends.iter().filter(|(put, _)| reads.at(&put.key).is_some());
         let written = log.writes.iter().map(|(range, _)| range.clone());
@@ -366,11 +422,20 @@ impl Attempt {
         }
     }
 
+    /// The keys whose stored values the buffered writes hide.
+    pub(super) fn replaced(&self) -> Vec<KeyRange> {
+        let log = self.log();
+        let writes = log.writes.iter().filter(|(_, act)| !is_add(act));
+        writes.map(|(range, _)| range.clone()).collect()
+    }
+
+    pub(super) fn is_at_cut(&self) -> bool {
+        self.log().reads.iter().all(|read| read.at_cut.is_some())
+    }
+
     /// Whether all reads held at one instant.
     pub(super) fn is_consistent(&self) -> BoxFuture<'_, Result<bool, Failure>> {
-        let log = self.log();
-        let is_one_read =
-            log.reads.len() == 1 && self.unconfirmed.is_none() || log.reads.len() == log.reads_at_cut;
+        let is_one_read = self.is_at_cut() || self.log().reads.len() == 1 && self.unconfirmed.is_none();
         Box::pin(async move {
             Ok(is_one_read
                 || pass(&self.budget, &self.reads(), 0, Hold::Nothing)
@@ -399,12 +464,13 @@ impl Attempt {
 
 impl Log {
     /// Folds an add into the key's buffered write, since a commit changes each key once.
-    fn add(&mut self, key: Bytes, stored: Option<KeyValue>, delta: i64) -> Result<i64, Failure> {
-        let sum = sum(self.visible(&key, stored, 0).as_ref(), delta)?;
-        let mut put = match self.writes.at(&key) {
-            None => adding(key, 0, Expiry::Never),
+    fn add(&mut self, add: Put, stored: Option<KeyValue>) -> Result<i64, Failure> {
+        let delta = add.add.unwrap_or(0);
+        let sum = sum(self.visible(&add.key, stored, 0).as_ref(), delta)?;
+        let mut put = match self.writes.at(&add.key) {
+            None => Put { add: Some(0), ..add },
             Some((_, Act::Put(put))) => put.clone(),
-            Some(_) => Expiry::Never.put(key, Bytes::new()),
+            Some(_) => Put { add: None, ..add },
         };
         match &mut put.add {
             Some(total) => *total = checked_sum(*total, delta)?,
@@ -436,8 +502,11 @@ impl Log {
     }
 
     fn add_read(&mut self, range: KeyRange, revision: u64, at_cut: Option<u64>) {
-        self.reads.push((range, revision));
-        self.reads_at_cut += usize::from(at_cut.is_some());
+        self.reads.push(Read {
+            range,
+            revision,
+            at_cut,
+        });
     }
 
     fn visible(&self, key: &Bytes, stored: Option<KeyValue>, now_ms: u64) -> Option<KeyValue> {
@@ -476,6 +545,10 @@ async fn next_page(pager: &mut Pager, reader: &Budget, wanted: usize) -> Result<
             return page;
         }
     }
+}
+
+fn is_add(act: &Act) -> bool {
+    matches!(act, Act::Put(put) if put.add.is_some())
 }
 
 pub(crate) fn bytes_of(pair: &KeyValue) -> usize {

@@ -1,0 +1,270 @@
+//! The commit of a detached transaction: one attempt, which answers at once if it conflicts.
+//!
+//! What must hold: once a commit with a request id has answered that it failed, no copy of that request takes effect,
+//! since the caller runs its function again. A copy may have committed already, or be under way at another host. So
+//! the failure is first recorded under the id in the anchor's shard, which decides between the two.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join, join_all, try_join, try_join_all};
+
+use super::{Detached, Write, check_entity_count};
+use crate::append::{self, appends_of, as_append};
+use crate::entity::layout::own_key;
+use crate::entity::{Entity, EntityError, TxEntity};
+use crate::error::{End, Failure};
+use crate::proto::{Action, Transaction};
+use crate::txn::{
+    Attempt, Committed, Contender, Proof, Retries, SPANS_MAX, Terms, Ticket, anchor_in, written_by,
+};
+
+/// The proofs that are checked to name the stale ones. Each takes a request.
+const NAMED_PROOFS_MAX: usize = 1_024;
+
+/// What a function has read and written.
+#[derive(Debug, Default)]
+pub struct Commit {
+    /// Of all its reads.
+    pub proofs: Vec<Bytes>,
+    /// Without any, the commit only validates the reads.
+    pub writes: Vec<Write>,
+    /// The names and fencing tokens of the locks that must be held.
+    pub locks: Vec<(Bytes, u64)>,
+    /// As in [`Client::execute`](crate::Client::execute).
+    pub request_id: Bytes,
+}
+
+/// The outcome of a commit.
+#[derive(Debug)]
+pub enum Verdict {
+    /// It took effect.
+    Committed {
+        /// The key of each append, in their order.
+        appended_keys: Vec<Bytes>,
+    },
+    /// It had no effect, and the function must run again.
+    Conflict {
+        /// The indexes of the proofs that are known to be stale.
+        stale: Vec<usize>,
+        /// For the next attempt.
+        ticket: Bytes,
+    },
+    /// It had no effect, since the lock with this index is lost.
+    LockLost(usize),
+}
+
+struct Committing<'a> {
+    call: &'a Detached,
+    commit: &'a Commit,
+    proofs: Vec<Proof>,
+    /// By name, each with the client's own slot in its collection.
+    entities: BTreeMap<String, (Entity, u32)>,
+    /// The write whose shard keeps the request id.
+    anchor: Option<&'a Write>,
+}
+
+type Opened<'a> = BTreeMap<&'a str, TxEntity>;
+
+impl Detached {
+    /// Applies the writes if the proofs still hold and the locks are held.
+    pub fn commit<'f>(&'f self, commit: &'f Commit) -> BoxFuture<'f, Result<Verdict, EntityError>> {
+        Box::pin(async move {
+            let (client, mut room) = (&self.budget.client, SPANS_MAX);
+            client.shared().counters.transactions.add(1);
+            commit.writes.iter().try_for_each(Write::check)?;
+            let proofs = commit.proofs.iter();
+            let proofs = proofs.map(|proof| Proof::from_bytes(client, proof, &mut room));
+            let proofs: Result<Vec<_>, _> = proofs.collect();
+            let proofs = proofs.map_err(|failure| client.write_failed(failure))?;
+            let mut entities = BTreeMap::new();
+            let visited = proofs
+                .iter()
+                .filter_map(|proof| Some(&proof.visit.as_ref()?.entity));
+            for name in Vec::from_iter(visited.chain(commit.writes.iter().map(|write| &write.entity))) {
+                if !name.is_empty() && !entities.contains_key(name) {
+                    entities.insert(name.clone(), self.entity(name).await?);
+                    check_entity_count(entities.len()).map_err(|failure| client.write_failed(failure))?;
+                }
+            }
+            let is_append = |write: &&Write| write.act.as_ref().and_then(as_append).is_some();
+            let anchor = commit.writes.iter().find(is_append).or(commit.writes.first());
+            let committing = Committing {
+                call: self,
+                commit,
+                proofs,
+                entities,
+                anchor: anchor.filter(|_| !commit.request_id.is_empty()),
+            };
+            let verdict = committing.run().await;
+            verdict.map_err(|failure| client.write_failed(failure))
+        })
+    }
+}
+
+impl Committing<'_> {
+    async fn run(&self) -> Result<Verdict, Failure> {
+        let Detached { budget, ticket } = self.call;
+        let (mut retries, left) = (ticket.resume(budget), budget.left());
+        let attempt = Proof::join(&self.proofs, budget, ticket);
+        let refusal = match self.attempt(&attempt, &mut retries).await {
+            Ok(Ok(verdict)) => return Ok(verdict),
+            Ok(Err(lost_lock)) => lost_lock.map(|index| Ok(Verdict::LockLost(index))),
+            // Reads and prepares do not know the request id, and may refuse the retry of a commit that took effect.
+            Err(failure) if matches!(failure.end, End::Refused(_)) => Some(Err(failure)),
+            Err(failure) => return Err(failure),
+        };
+        let took = left.saturating_sub(budget.left());
+        let named = if refusal.is_some() { 0 } else { NAMED_PROOFS_MAX };
+        let checks = Vec::from_iter(self.proofs.iter().take(named).map(|proof| proof.is_stale(budget)));
+        match (join(self.record_failure(), join_all(checks)).await, refusal) {
+            ((Ok(Some(earlier)), _), _) => Ok(earlier),
+            (_, Some(Err(refusal))) => Err(refusal),
+            ((Err(failure), _), _) => Err(failure),
+            (_, Some(lock_lost)) => lock_lost,
+            ((_, stale), None) => {
+                budget.client.shared().counters.retries.add(1);
+                Ok(Verdict::Conflict {
+                    stale: Vec::from_iter((0..stale.len()).filter(|index| stale[*index])),
+                    ticket: Ticket::after(retries, &attempt, took).to_bytes(&budget.client),
+                })
+            }
+        }
+    }
+
+    /// The inner error means that this copy had no effect, and names the lock that is lost, if any.
+    async fn attempt(
+        &self,
+        attempt: &Arc<Attempt>,
+        retries: &mut Retries,
+    ) -> Result<Result<Verdict, Option<usize>>, Failure> {
+        for visit in self.proofs.iter().filter_map(|proof| proof.visit.as_ref()) {
+            if let Some((entity, _)) = self.entities.get(&visit.entity) {
+                TxEntity::assume(attempt, entity, visit.slot, visit.exists);
+            }
+        }
+        let locks = self.commit.locks.iter();
+        let locks = Vec::from_iter(locks.map(|(name, token)| is_held(attempt, name, *token)));
+        let (opened, held) = try_join(self.open(attempt, |_| true), try_join_all(locks)).await?;
+        let stored = self.stored(&opened)?;
+        for (write, action) in self.commit.writes.iter().zip(&stored) {
+            if let Some(act) = action.act.clone() {
+                write.apply(attempt, opened.get(write.entity.as_str()), act)?;
+            }
+        }
+        attempt.entities.check_plain_writes()?;
+        if held.iter().any(|held| *held != Some(true)) {
+            return Ok(Err(held.iter().position(|held| *held == Some(false))));
+        }
+        let terms = Terms {
+            succeeded: true,
+            ..self.terms(&opened)
+        };
+        match retries.commit(attempt, terms).await? {
+            Some(done) if done.succeeded => Ok(Ok(self.committed(done, &stored).await?)),
+            _ => Ok(Err(None)),
+        }
+    }
+
+    /// Returns the outcome of an earlier copy, if that took effect.
+    async fn record_failure(&self) -> Result<Option<Verdict>, Failure> {
+        let Some(anchor) = self.anchor else {
+            return Ok(None);
+        };
+        let mut retries = Retries::new(self.call.budget.clone(), Contender::Racing);
+        let is_anchor = |proof: &&Proof| proof.visit.as_ref().is_some_and(|it| it.entity == anchor.entity);
+        let mut known = self.proofs.iter().find(is_anchor);
+        loop {
+            let attempt = retries.begin().await?;
+            // Unless the entity has moved, this saves a round trip.
+            if let Some(proof) = known.take()
+                && let (Some(visit), Some((entity, _))) = (&proof.visit, self.entities.get(&anchor.entity))
+            {
+                proof.note_place(&attempt);
+                TxEntity::assume(&attempt, entity, visit.slot, visit.exists);
+            }
+            let opened = self.open(&attempt, |name| name == anchor.entity).await?;
+            match retries.commit(&attempt, self.terms(&opened)).await? {
+                Some(done) if done.succeeded => return self.replayed(done).await.map(Some),
+                Some(_) => return Ok(None),
+                None => {}
+            }
+        }
+    }
+
+    /// The receipts of appends lie where their entities are now.
+    async fn replayed(&self, done: Committed) -> Result<Verdict, Failure> {
+        let attempt = Ticket::default().attempt(&self.call.budget, false);
+        let stored = self.stored(&self.open(&attempt, |_| true).await?)?;
+        self.committed(done, &stored).await
+    }
+
+    async fn committed(&self, mut done: Committed, stored: &[Action]) -> Result<Verdict, Failure> {
+        let appends = Vec::from_iter(appends_of(stored).cloned());
+        let mut appended_keys = done.take_keys(&self.call.budget, appends).await?;
+        let writes = self.commit.writes.iter();
+        let appends = writes.filter(|write| write.act.as_ref().and_then(as_append).is_some());
+        for (write, key) in appends.zip(&mut appended_keys) {
+            if !write.entity.is_empty() {
+                *key = own_key(key);
+            }
+        }
+        Ok(Verdict::Committed { appended_keys })
+    }
+
+    async fn open(
+        &self,
+        attempt: &Arc<Attempt>,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Opened<'_>, Failure> {
+        let (mut names, mut opening) = (Vec::new(), Vec::new());
+        for (name, (entity, own)) in &self.entities {
+            if is_wanted(name) {
+                names.push(name.as_str());
+                opening.push(TxEntity::open(attempt, entity, *own));
+            }
+        }
+        Ok(names.into_iter().zip(try_join_all(opening).await?).collect())
+    }
+
+    /// Each write on stored keys.
+    fn stored(&self, opened: &Opened<'_>) -> Result<Vec<Action>, Failure> {
+        let action = |write: &Write| Action {
+            act: write.stored(opened.get(write.entity.as_str())),
+        };
+        let mut stored = Transaction {
+            then: self.commit.writes.iter().map(action).collect(),
+            ..Transaction::default()
+        };
+        append::prepare(&mut stored, &self.commit.request_id)?;
+        Ok(stored.then)
+    }
+
+    /// Call it after all writes.
+    fn terms(&self, opened: &Opened<'_>) -> Terms {
+        let (Some(anchor), id) = (self.anchor, &self.commit.request_id) else {
+            return Terms::default();
+        };
+        if let Some(entity) = opened.get(anchor.entity.as_str()) {
+            return entity.record(id);
+        }
+        let written = anchor.act.as_ref().and_then(written_by);
+        Terms {
+            request: written.map(|range| (id.clone(), anchor_in(&range))),
+            ..Terms::default()
+        }
+    }
+}
+
+/// `None`: it is held, but the attempt has read an outdated holder.
+async fn is_held(attempt: &Attempt, name: &Bytes, token: u64) -> Result<Option<bool>, Failure> {
+    let holder = attempt.stored(name.clone()).await?;
+    if holder.is_some_and(|it| it.create_revision == token) {
+        return Ok(Some(true));
+    }
+    let holder = attempt.budget.get(name.clone(), None).await?.pair;
+    Ok(holder
+        .is_none_or(|it| it.create_revision != token)
+        .then_some(false))
+}

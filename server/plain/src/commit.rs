@@ -1,0 +1,179 @@
+//! Transaction functions: `Read` and `Commit`. The SDK's detached transactions do the work.
+
+use bytes::Bytes;
+use client::KeyRange;
+use client::entity::detached::{self, Commit, Detached, Proven, Selection, Verdict};
+use client::grpc::PageBudget;
+use client::proto::{self as wire, action::Act};
+use futures_util::{StreamExt, stream};
+use prost::Message;
+
+use crate::backend::Call;
+use crate::error::{CallError, InvalidRequest};
+use crate::proto::{
+    CommitRequest, CommitResponse, KeyValue, Operation, Read, ReadRequest, ReadResponse, ReadResult, Write,
+    operation, read, write,
+};
+use crate::{range, request_id};
+
+const READS_MAX: usize = 128;
+const LOCKS_MAX: usize = 128;
+const PAIRS_MAX: usize = 1_000;
+
+pub(crate) async fn read(call: Call, request: ReadRequest) -> Result<ReadResponse, CallError> {
+    check_count("reads", request.reads.len(), READS_MAX)?;
+    let writes = buffered(&request.writes)?;
+    let client = call.client();
+    let detached = client
+        .detached(&request.ticket, &request.passive_entities)
+        .await?;
+    let reads = Vec::from_iter(
+        request
+            .reads
+            .iter()
+            .map(|it| read_one(&call, &detached, it, &writes)),
+    );
+    let (mut results, mut budget) = (stream::iter(reads).buffered(READS_MAX), PageBudget::default());
+    let mut response = ReadResponse {
+        results: Vec::new(),
+        ticket: detached.ticket(),
+    };
+    while let Some(result) = results.next().await.transpose()?.filter(|it| budget.admit(it)) {
+        response.results.push(result);
+    }
+    Ok(response)
+}
+
+async fn read_one(
+    call: &Call,
+    detached: &Detached,
+    read: &Read,
+    writes: &[detached::Write],
+) -> Result<ReadResult, CallError> {
+    let selection = selection(read)?;
+    let fetch = || async {
+        let Proven { mut page, proof } = detached.read(&read.entity, &selection, writes).await?;
+        if let Some(read::Kind::Scan(scan)) = &read.kind {
+            scan.project(&mut page);
+        }
+        Ok(ReadResult {
+            pairs: page.pairs.into_iter().map(KeyValue::from).collect(),
+            next: page.next,
+            count: page.count,
+            proof,
+        })
+    };
+    Ok(call.read(fetch, Message::encoded_len).await?.0)
+}
+
+pub(crate) async fn commit(call: Call, request: CommitRequest) -> Result<CommitResponse, CallError> {
+    check_count("locks", request.locks.len(), LOCKS_MAX)?;
+    let locks = request
+        .locks
+        .iter()
+        .map(|lock| match (lock.name.is_empty(), lock.token) {
+            (false, 1..) => Ok((lock.name.clone(), lock.token)),
+            _ => Err(InvalidRequest::Missing("the name and token of a lock")),
+        });
+    let commit = Commit {
+        request_id: request_id::of_method("Commit", &request.request_id, &request)?,
+        writes: buffered(&request.writes)?,
+        locks: locks.collect::<Result<_, _>>()?,
+        proofs: request.proofs,
+    };
+    let client = call.client();
+    let detached = client
+        .detached(&request.ticket, &request.passive_entities)
+        .await?;
+    let mut response = CommitResponse::default();
+    match detached.commit(&commit).await? {
+        Verdict::Committed { appended_keys } => {
+            (response.committed, response.appended_keys) = (true, appended_keys);
+        }
+        Verdict::Conflict { stale, ticket } => {
+            response.stale = stale.into_iter().filter_map(|it| it.try_into().ok()).collect();
+            response.ticket = ticket;
+        }
+        Verdict::LockLost(index) => {
+            let name = commit.locks[index].0.clone();
+            return Err(CallError::RequiredLockLost { name });
+        }
+    }
+    Ok(response)
+}
+
+fn selection(read: &Read) -> Result<Selection, InvalidRequest> {
+    let kind = match read.kind.clone().ok_or(InvalidRequest::Missing("get or scan"))? {
+        read::Kind::Get(get) => operation::Kind::Get(get),
+        read::Kind::Scan(scan) => operation::Kind::Scan(scan),
+    };
+    match act(kind)? {
+        Act::Get(get) => Ok(Selection::Key(get.key)),
+        Act::Scan(scan) => {
+            let range = KeyRange {
+                start: scan.start,
+                end: scan.end,
+            };
+            Ok(match (scan.count_only, scan.limit as usize) {
+                (true, _) => Selection::Count(range),
+                (false, limit) => Selection::Page {
+                    range,
+                    limit: if limit == 0 {
+                        PAIRS_MAX
+                    } else {
+                        limit.min(PAIRS_MAX)
+                    },
+                    reverse: scan.reverse,
+                },
+            })
+        }
+        _ => Err(InvalidRequest::Missing("get or scan")),
+    }
+}
+
+fn buffered(writes: &[Write]) -> Result<Vec<detached::Write>, InvalidRequest> {
+    let convert = |write: &Write| {
+        Ok(detached::Write {
+            entity: write.entity.clone(),
+            act: written(write)?,
+        })
+    };
+    writes.iter().map(convert).collect()
+}
+
+/// `None` destroys the entity.
+fn written(write: &Write) -> Result<Option<Act>, InvalidRequest> {
+    use InvalidRequest::{InTransaction, Missing};
+    let kind = match write.kind.clone() {
+        None | Some(write::Kind::Destroy(false)) => return Err(Missing("the kind of a write")),
+        Some(write::Kind::Destroy(true)) => return Ok(None),
+        Some(write::Kind::Put(put)) if put.return_previous => return Err(InTransaction("return_previous")),
+        Some(write::Kind::Delete(it)) if it.return_previous => return Err(InTransaction("return_previous")),
+        Some(write::Kind::Put(put)) => operation::Kind::Put(put),
+        Some(write::Kind::Add(add)) => operation::Kind::Add(add),
+        Some(write::Kind::Append(append)) => operation::Kind::Append(append),
+        Some(write::Kind::Delete(delete)) => operation::Kind::Delete(delete),
+        Some(write::Kind::DeleteRange(keys)) => {
+            let KeyRange { start, end } = range::select_or_empty(&keys.prefix, &keys.start, &keys.end)?;
+            if write.entity.is_empty() && (&start, &end) == (&Bytes::new(), &Bytes::new()) {
+                return Err(Missing("prefix, start or end of delete_range"));
+            }
+            return Ok(Some(Act::DeleteRange(wire::DeleteRange { start, end })));
+        }
+    };
+    act(kind).map(Some)
+}
+
+fn act(kind: operation::Kind) -> Result<Act, InvalidRequest> {
+    let action = crate::txn::action(&Operation { kind: Some(kind) })?;
+    action
+        .act
+        .ok_or(InvalidRequest::Missing("the kind of an operation"))
+}
+
+fn check_count(what: &'static str, count: usize, limit: usize) -> Result<(), InvalidRequest> {
+    match count > limit {
+        true => Err(InvalidRequest::TooMany { what, count, limit }),
+        false => Ok(()),
+    }
+}
