@@ -123,7 +123,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 116] = [
+const MUTANTS: [Mutant; 118] = [
     of(
         "B1",
         &[
