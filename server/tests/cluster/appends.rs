@@ -273,7 +273,7 @@ async fn retries_return_the_same_keys_after_entities_have_moved() {
     sh.expect(1, "belongs to a collection", "g kv append users/ann/ v");
     let refusal = post(&cluster, 0, "Append", &json!({"value": "MQ=="})).await;
     assert!(
-        refusal["message"].as_str().unwrap().contains("prefix"),
+        refusal["error"]["message"].as_str().unwrap().contains("prefix"),
         "{refusal}"
     );
 }
@@ -284,6 +284,6 @@ async fn appends_wait_for_their_cluster_version() {
     let sh = Shell::new(&cluster.addresses());
     sh.expect(1, "`append` needs cluster version 9", "g kv append q/ v");
     let refusal = post(&cluster, 0, "Append", &json!({"prefix": "cS8="})).await;
-    assert_eq!(refusal["code"], 9, "{refusal}");
+    assert_eq!(refusal["error"]["code"], 9, "{refusal}");
     assert_eq!(stored(&cluster.client().await, "q/").await.len(), 0);
 }
