@@ -17,16 +17,18 @@ use super::machine::Position;
 use super::mvcc::index::{Head, head_fingerprint};
 use super::mvcc::read::{Located, ReadError};
 use super::mvcc::scan::ScanOrder;
+use super::sliced::stride;
 use super::store::{Inner, ShardStore};
 
-/// Keys that are taken from the index under one lock.
-const PIECE: usize = 256;
 /// Memory for the keys and locations of the rows that are read in the file's order, in one pass over it.
 const PASS_BYTES: usize = 16 << 20;
 /// Rows that one step reads.
 const STEP_BYTES: usize = 1 << 20;
 /// A smaller row costs about as much.
 const ROW_BYTES_MIN: usize = 512;
+
+/// Rows that are located under one lock, and the key at which more may follow.
+type Piece = (Vec<Located>, Option<Vec<u8>>);
 
 /// Where a scrub was asked for, and the state there but for the values of its rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,21 +99,25 @@ impl Inner {
         }
     }
 
-    /// The next rows of the keys from `start` on, as of the point; none: that was all.
-    fn scrub_piece(&self, start: &[u8], point: &ScrubPoint) -> Result<Vec<Located>, ScrubError> {
+    /// The next rows of the keys from `start` on, as of the point.
+    fn scrub_piece(&self, start: &[u8], point: &ScrubPoint) -> Result<Piece, ScrubError> {
         if self.state.range.r#gen != point.generation {
             return Err(ScrubError::Overtaken("the shard has another range".to_owned()));
         }
         self.check_readable(&[], None, point.revision)
             .map_err(|e| ScrubError::Overtaken(e.to_string()))?;
-        let keys = self
-            .state
-            .keys
-            .scan(start, None, ScanOrder::Ascending, point.revision);
-        Ok(keys
-            .take(PIECE)
-            .map(|(key, revision, _)| self.locate(&key, revision))
-            .collect())
+        // Keys that did not exist at the point count too, or one piece might pass any number of them.
+        let (keys, order) = (&self.state.keys, ScanOrder::Ascending);
+        let end = keys
+            .resident_keys(start, None, order)
+            .nth(stride())
+            .map(|key| key.to_vec());
+        let found = keys
+            .scan(start, end.as_deref(), order, point.revision)
+            .take(stride());
+        let rows = Vec::from_iter(found.map(|(key, revision, _)| self.locate(&key, revision)));
+        let after_last = rows.get(stride() - 1).map(|last| [&last.key[..], &[0]].concat());
+        Ok((rows, after_last.or(end)))
     }
 }
 
@@ -166,8 +172,8 @@ impl Scrub {
             let piece = store
                 .shared
                 .read_index(|inner| Ok(inner.scrub_piece(start, &self.point)));
-            let piece = piece.map_err(ScrubError::Unreadable)??;
-            self.next = piece.get(PIECE - 1).map(|last| [&last.key[..], &[0]].concat());
+            let (piece, next) = piece.map_err(ScrubError::Unreadable)??;
+            self.next = next;
             bytes += size_of_val(&piece[..]) + piece.iter().map(|row| row.key.len()).sum::<usize>();
             pass.extend(piece);
         }
