@@ -30,7 +30,7 @@ pub fn with_plain_service(
     front_end
 }
 
-/// Calls count as accesses from the host's zone, since that is where they enter the cluster.
+/// Calls that name no origin count as accesses from the host's zone, since that is where they enter the cluster.
 fn plain_backend(host: &Host) -> Backend {
     let request_bytes_max = usize::try_from(host.config().limits.batch_bytes_max).unwrap_or(usize::MAX);
     let mut client = ClientConfig::new([host.address()]);
@@ -38,8 +38,12 @@ fn plain_backend(host: &Host) -> Backend {
     client.connector = host.connector();
     client.limits.request_bytes_max = request_bytes_max;
     let (host, delegating, timing) = (host.clone(), host.clone(), host.clone());
+    let authenticating = host.clone();
     Backend {
         client,
+        log_in: Box::new(move |extensions, user, password| {
+            authenticating.serve_login(extensions, user, password)
+        }),
         delegate: Box::new(move |extensions| delegating.connector_for(&Actor::of(extensions))),
         user_name: |extensions| Some(Actor::of(extensions).user()?.name.clone()),
         request_bytes_max,

@@ -62,6 +62,16 @@ pub(crate) enum Effect {
     Changes,
 }
 
+impl crate::Client {
+    /// Makes operators' calls with this handle's endpoints, credentials and deadline.
+    pub fn admin_client(&self) -> Result<AdminClient, AdminError> {
+        AdminClient::new(ClientConfig {
+            deadline: self.deadline(),
+            ..self.config().clone()
+        })
+    }
+}
+
 impl AdminClient {
     /// Response metadata that marks an answer from a host without a quorum of the placement group.
     pub const STALE_METADATA: &str = "godwit-stale";

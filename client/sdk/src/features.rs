@@ -55,6 +55,20 @@ pub enum Feature {
     EntityChanges,
     /// Read modes in plain gRPC and JSON.
     ReadModes,
+    /// Heartbeats and `from_start` in the streams of plain gRPC and JSON.
+    Streams,
+    /// Errors of plain gRPC and JSON that name a reason, and say whether to retry.
+    ErrorDetails,
+    /// Keys and values as text in JSON.
+    JsonText,
+    /// The caller's zone as a header of plain gRPC and JSON.
+    Origin,
+    /// Unconfirmed reads in plain gRPC and JSON.
+    Unconfirmed,
+    /// Logins in plain gRPC and JSON, and `/readyz` at their port.
+    Login,
+    /// Creating collections in plain gRPC and JSON.
+    CollectionCreate,
     /// Watches of a collection that begin while a part of it is unavailable.
     PartialFeeds,
 }
@@ -77,6 +91,13 @@ impl Feature {
         Self::Commit,
         Self::EntityChanges,
         Self::ReadModes,
+        Self::Streams,
+        Self::ErrorDetails,
+        Self::JsonText,
+        Self::Origin,
+        Self::Unconfirmed,
+        Self::Login,
+        Self::CollectionCreate,
         Self::PartialFeeds,
     ];
 
@@ -99,6 +120,13 @@ impl Feature {
             Self::Commit => "commit",
             Self::EntityChanges => "entity_changes",
             Self::ReadModes => "read_modes",
+            Self::Streams => "streams",
+            Self::ErrorDetails => "error_details",
+            Self::JsonText => "json_text",
+            Self::Origin => "origin",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Login => "login",
+            Self::CollectionCreate => "collection_create",
             Self::PartialFeeds => "partial_feeds",
         }
     }
@@ -112,6 +140,13 @@ impl Feature {
             | Self::Commit
             | Self::EntityChanges
             | Self::ReadModes
+            | Self::Streams
+            | Self::ErrorDetails
+            | Self::JsonText
+            | Self::Origin
+            | Self::Unconfirmed
+            | Self::Login
+            | Self::CollectionCreate
             | Self::PartialFeeds => 9,
             Self::LargeEntities | Self::Passive => 8,
             _ => 7,

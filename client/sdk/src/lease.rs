@@ -441,7 +441,7 @@ impl Lease {
     }
 
     /// How long it lasts yet wherever it is used, as far as that was confirmed.
-    fn left(&self) -> Duration {
+    pub(crate) fn left(&self) -> Duration {
         let now = self.client.config().clock.now();
         let left = |kept: Duration| kept.saturating_add(self.grants.ttl).saturating_sub(now);
         self.granted().kept_last().map_or(self.grants.ttl, left)

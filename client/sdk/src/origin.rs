@@ -6,7 +6,12 @@
 //! zone's distance is the minimum of several samples, since load only ever adds time. While all zones are
 //! equally near the client names none, and counts as local to the host that serves it.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use tokio::io::{AsyncWriteExt, split};
@@ -32,6 +37,24 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 const HOSTS_MAX: usize = 3;
 /// A smaller difference between two round trips is noise.
 const MARGIN: Duration = Duration::from_millis(1);
+
+impl crate::Client {
+    /// The zone of this name, or else one of this region, if possible the client's own. The error lists all names.
+    #[doc(hidden)]
+    pub fn zone_in(&self, place: &str) -> Result<String, Vec<String>> {
+        let table = self.cluster.routes.table();
+        let own = &self.cluster.shared.config.origin;
+        let hosts = table.listed_hosts.iter();
+        let found = hosts
+            .clone()
+            .filter(|host| host.zone == place || host.region == place)
+            .min_by_key(|host| (host.zone != place, host.zone != *own, host.host_id));
+        found.map(|host| host.zone.clone()).ok_or_else(|| {
+            let names = hosts.flat_map(|host| [host.zone.clone(), host.region.clone()]);
+            Vec::from_iter(BTreeSet::from_iter(names.filter(|name| !name.is_empty())))
+        })
+    }
+}
 
 /// The zone of the host that sent a map.
 pub(crate) fn zone_of_sender(response: &tonic::Response<ShardMapReply>) -> Option<String> {

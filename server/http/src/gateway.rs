@@ -59,6 +59,7 @@ pub struct Documents {
     options: DeserializeOptions,
     trailing_bits: TrailingBits,
     bytes_max: usize,
+    is_text: bool,
 }
 
 impl Documents {
@@ -77,6 +78,16 @@ impl Documents {
             options,
             trailing_bits,
             bytes_max,
+            is_text: false,
+        }
+    }
+
+    /// Reads fields of bytes as [text](crate::text).
+    #[must_use]
+    pub fn with_text(self) -> Self {
+        Self {
+            is_text: true,
+            ..self
         }
     }
 
@@ -129,7 +140,10 @@ impl Documents {
         if length == 0 {
             return Ok(None);
         }
-        let (text, descriptor) = (self.buffer.split_to(length), self.descriptor.clone());
+        let (mut text, descriptor) = (self.buffer.split_to(length).freeze(), self.descriptor.clone());
+        if self.is_text {
+            text = crate::text::encode(&text, &descriptor)?.into();
+        }
         let mut parser = serde_json::Deserializer::from_slice(&text);
         let message = DynamicMessage::deserialize_with_options(descriptor, &mut parser, &self.options)?;
         parser.end()?;

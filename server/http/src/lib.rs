@@ -4,11 +4,13 @@
 mod base64_check;
 pub mod budget;
 pub mod cost;
+pub mod failure;
 pub mod gateway;
 pub mod grpc;
 pub mod http2;
 pub mod meter;
 pub mod server;
+pub mod text;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

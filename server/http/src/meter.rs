@@ -12,11 +12,12 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderMap, Request, header};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use crate::budget::{Account, AwaitingClient, Exhausted, Reservation, SMALL_BYTES, Stage};
 use crate::cost::{Scanner, Shape};
+use crate::failure::Reason;
 use crate::{Response, grpc, http2, lock, with_guard};
 
 /// The task, headers and buffers of a call, roughly.
@@ -50,7 +51,7 @@ pub enum NotAdmitted {
 
 impl From<NotAdmitted> for Status {
     fn from(error: NotAdmitted) -> Self {
-        Self::unavailable(error.to_string())
+        Reason::NoMemory.status(Code::Unavailable, error.to_string())
     }
 }
 

@@ -7,12 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::grpc::{TIMEOUT_HEADER, parse_timeout};
 use client::{Client, ClientConfig, Connector};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryStreamExt};
 use godwit_http::budget::Account;
+use godwit_http::failure;
+use godwit_http::grpc::Messages;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Extensions, Request, Response, Status};
 
-use crate::error::CallError;
+use crate::error::{CallError, InvalidRequest};
 use crate::proto::ReadOptions;
 
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
@@ -21,13 +25,20 @@ const DEADLINE_MAX: Duration = Duration::from_secs(60);
 /// Work ends this long before the deadline at most, so that the caller learns the cause.
 const REPLY_MARGIN_MAX: Duration = Duration::from_millis(50);
 
+/// Names the zone or region of the caller.
+const ORIGIN_HEADER: &str = "godwit-origin";
+const QUOTED_CHARACTERS_MAX: usize = 64;
+
 /// Callers whose clients are kept. Each has connections to the hosts that it uses.
 const CLIENTS_MAX: usize = 1_024;
 /// A client that was not used for this long is dropped when a new caller comes.
 const CLIENT_IDLE_MAX: Duration = Duration::from_secs(60);
 
 type Delegation = (Bytes, Arc<dyn Connector>);
-/// By caller: when it last called, and its client.
+/// A token, and when it expires.
+type Login = BoxFuture<'static, Result<(String, u64), Status>>;
+type LogIn = dyn Fn(&Extensions, String, String) -> Login + Send + Sync;
+/// By caller and origin: when it last called, and its client.
 type Clients = BTreeMap<Bytes, (Instant, Arc<OnceCell<Client>>)>;
 
 /// The kinds of calls whose latency is measured. Streams and waits for locks have none.
@@ -53,6 +64,8 @@ pub struct Backend {
     pub delegate: Box<dyn Fn(&Extensions) -> Delegation + Send + Sync>,
     /// The name of a request's authenticated user.
     pub user_name: fn(&Extensions) -> Option<String>,
+    /// Checks a user's name and password.
+    pub log_in: Box<LogIn>,
     /// The largest request, encoded as protobuf.
     pub request_bytes_max: usize,
     /// The size of the events that are queued for one watch.
@@ -71,6 +84,7 @@ pub(crate) struct Proxy {
 }
 
 /// One call in progress.
+#[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) user_name: Option<String>,
     pub(crate) account: Account,
@@ -98,8 +112,13 @@ impl Proxy {
             .and_then(|value| parse_timeout(value.as_bytes()));
         let timeout = asked.unwrap_or(DEADLINE_DEFAULT).min(DEADLINE_MAX);
         let deadline = Instant::now() + timeout - (timeout / 20).min(REPLY_MARGIN_MAX);
+        let origin = metadata.get(ORIGIN_HEADER).map(|value| value.as_bytes());
         let client = self
-            .connect((self.backend.delegate)(&extensions), deadline)
+            .connect_from(
+                origin.unwrap_or_default(),
+                (self.backend.delegate)(&extensions),
+                deadline,
+            )
             .await?;
         let client = match godwit_http::user_id(metadata.as_ref()) {
             Some(user) => client.with_user(user),
@@ -120,11 +139,24 @@ impl Proxy {
         match method(call, message).await {
             Ok(response) => Ok(Response::new(response)),
             // The caller's own deadline has not passed, so it may try another host.
-            Err(error) if error.is_clean_timeout() && asked != Some(timeout) => {
-                Err(Status::unavailable(error.to_string()))
-            }
-            Err(error) => Err(error.into()),
+            Err(error) if asked != Some(timeout) => Err(self.redirected(error.into_stream_status())),
+            Err(error) => Err(self.redirected(error.into())),
         }
+    }
+
+    /// Like [`Self::serve`], for a method that returns encoded responses.
+    pub(crate) async fn stream<Q, F: Future<Output = Result<Messages, CallError>>>(
+        &self,
+        request: Request<Q>,
+        method: impl FnOnce(Call, Q) -> F,
+    ) -> Result<Messages, Status> {
+        let (responses, proxy) = (self.serve(request, method).await?.into_inner(), self.clone());
+        Ok(responses.map_err(move |status| proxy.redirected(status)).boxed())
+    }
+
+    /// A host that is not ready may be the one that is cut off.
+    fn redirected(&self, status: Status) -> Status {
+        failure::redirect_if(status, || (self.backend.unready_reason)().is_some())
     }
 
     /// Like [`Self::serve`], and measures the latency, with forwarding and retries.
@@ -138,7 +170,36 @@ impl Proxy {
         self.serve(request, method).await
     }
 
-    async fn connect(&self, (caller, connector): Delegation, deadline: Instant) -> Result<Client, CallError> {
+    /// The caller's client in the zone or region `origin`; empty: this host's.
+    async fn connect_from(
+        &self,
+        origin: &[u8],
+        caller: Delegation,
+        deadline: Instant,
+    ) -> Result<Client, CallError> {
+        let own = self.backend.client.origin.as_str();
+        let client = self.connect(caller.clone(), own, deadline).await?;
+        if origin.is_empty() {
+            return Ok(client);
+        }
+        let origin = String::from_utf8_lossy(origin);
+        let zone = client.zone_in(&origin).map_err(|known| InvalidRequest::Origin {
+            origin: origin.chars().take(QUOTED_CHARACTERS_MAX).collect(),
+            known: known.join(", "),
+        })?;
+        if zone == own {
+            return Ok(client);
+        }
+        let key = Bytes::from([&caller.0[..], &[0][..], zone.as_bytes()].concat());
+        Box::pin(self.connect((key, caller.1), &zone, deadline)).await
+    }
+
+    async fn connect(
+        &self,
+        (caller, connector): Delegation,
+        zone: &str,
+        deadline: Instant,
+    ) -> Result<Client, CallError> {
         let client = client_of(
             &mut self.clients.lock().expect("no panic under this lock"),
             caller,
@@ -149,6 +210,7 @@ impl Proxy {
                 Some(reason) => Err(CallError::NotReady(reason)),
                 None => Ok(Client::connect_as_proxy(ClientConfig {
                     connector,
+                    origin: zone.to_owned(),
                     ..self.backend.client.clone()
                 })
                 .await?),
@@ -165,6 +227,14 @@ impl Call {
     /// A client whose next operation ends by the call's deadline.
     pub(crate) fn client(&self) -> Client {
         self.client.with_deadline(self.time_left())
+    }
+
+    /// A later step of a stream, with a deadline of its own.
+    pub(crate) fn renewed(&self) -> Self {
+        Self {
+            deadline: Instant::now() + DEADLINE_DEFAULT,
+            ..self.clone()
+        }
     }
 
     /// The call, with the reads that the request's fields ask for.

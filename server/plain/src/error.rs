@@ -1,9 +1,10 @@
-//! Errors and their gRPC status codes. A write whose outcome is unknown never maps to `UNAVAILABLE`, which
+//! Errors, and their gRPC status codes and reasons. A write whose outcome is unknown never maps to `UNAVAILABLE`, which
 //! retry policies repeat.
 
 use bytes::Bytes;
 use client::entity::{EntityError, Moved};
-use client::{ConnectError, LockError, MutationError, ReadError, WatchError};
+use client::{AdminError, ConnectError, LockError, MutationError, ReadError, WatchError};
+use godwit_http::failure::Reason;
 use tonic::{Code, Status};
 
 /// Statuses travel in headers, which clients limit to 8 KiB after percent-encoding.
@@ -38,6 +39,8 @@ pub(crate) enum CallError {
     Entity(EntityError),
     #[error("{0}")]
     NotMoved(Moved),
+    #[error(transparent)]
+    Admin(#[from] AdminError),
     #[error("the shard returned the result of another operation")]
     UnexpectedResult,
     #[error(transparent)]
@@ -67,6 +70,8 @@ pub(crate) enum InvalidRequest {
         count: usize,
         limit: usize,
     },
+    #[error("godwit-origin {origin:?} is no zone or region of this cluster; use one of {known}")]
+    Origin { origin: String, known: String },
     #[error("start is after end")]
     ReversedRange,
     #[error("prefix, start and end select no key")]
@@ -97,7 +102,7 @@ pub(crate) enum InvalidRequest {
 
 impl CallError {
     /// Whether time ran out, and the operation certainly had no effect.
-    pub(crate) fn is_clean_timeout(&self) -> bool {
+    fn is_clean_timeout(&self) -> bool {
         matches!(
             self,
             Self::Read(ReadError::Deadline { .. })
@@ -109,48 +114,80 @@ impl CallError {
     /// Ends a stream. After a timeout a shard has lost its quorum, and the caller can resume later or elsewhere.
     pub(crate) fn into_stream_status(self) -> Status {
         match self.is_clean_timeout() {
-            true => Status::unavailable(self.to_string()),
+            true => self.status(Code::Unavailable),
             false => self.into(),
         }
     }
 
-    fn code(&self) -> Code {
-        use {MutationError as Write, ReadError as Read};
+    pub(crate) fn reason(&self) -> Reason {
+        self.kind().1
+    }
+
+    fn status(&self, code: Code) -> Status {
+        let mut message = self.to_string();
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        self.reason().status(code, message)
+    }
+
+    /// The reason decides whether and where a client retries.
+    fn kind(&self) -> (Code, Reason) {
+        use {AdminError as Admin, MutationError as Write, ReadError as Read};
         match self {
-            _ if self.is_clean_timeout() => Code::DeadlineExceeded,
-            Self::Write(Write::UnknownOutcome { .. }) => Code::DeadlineExceeded,
-            Self::StillWaiting => Code::DeadlineExceeded,
-            Self::Lock(LockError::NotHeld) | Self::RequiredLockLost { .. } => Code::NotFound,
-            Self::Entity(EntityError::UnknownCollection { .. }) | Self::NotMoved(_) => {
-                Code::FailedPrecondition
+            _ if self.is_clean_timeout() => (Code::DeadlineExceeded, Reason::NoQuorum),
+            Self::Write(Write::UnknownOutcome { .. }) | Self::Admin(Admin::UnknownOutcome { .. }) => {
+                (Code::DeadlineExceeded, Reason::UnknownOutcome)
             }
-            Self::Lock(_) | Self::Entity(_) => Code::InvalidArgument,
-            Self::Write(Write::SessionExpired { .. }) => Code::Unknown,
+            Self::Write(Write::SessionExpired { .. }) => (Code::Unknown, Reason::UnknownOutcome),
+            Self::StillWaiting => (Code::DeadlineExceeded, Reason::StillQueued),
+            Self::Lock(LockError::NotHeld) | Self::RequiredLockLost { .. } => {
+                (Code::NotFound, Reason::LockLost)
+            }
+            Self::Entity(EntityError::UnknownCollection { .. }) => {
+                (Code::FailedPrecondition, Reason::UnknownCollection)
+            }
+            Self::NotMoved(_) => (Code::FailedPrecondition, Reason::NotMoved),
             Self::Read(Read::PermissionDenied { .. })
             | Self::Write(Write::PermissionDenied { .. })
-            | Self::Watch(WatchError::PermissionDenied { .. }) => Code::PermissionDenied,
-            Self::Invalid(_)
-            | Self::Read(Read::Invalid { .. } | Read::TooLarge { .. })
-            | Self::Write(Write::Invalid { .. } | Write::TooLarge { .. } | Write::ResultsTooLarge { .. })
-            | Self::Watch(WatchError::Invalid { .. }) => Code::InvalidArgument,
-            Self::NotReady(_)
-            | Self::NoShardMap
-            | Self::NoMemory(_)
-            | Self::Connect(_)
-            | Self::Read(Read::Unavailable { .. })
-            | Self::Write(Write::Unavailable { .. }) => Code::Unavailable,
-            Self::Read(Read::Incompatible { .. })
-            | Self::Watch(WatchError::Incompatible { .. })
-            | Self::Write(Write::NotANumber { .. } | Write::Incompatible { .. }) => Code::FailedPrecondition,
-            Self::Write(Write::Overflow { .. }) => Code::OutOfRange,
-            Self::Write(Write::Conflict { .. }) => Code::Aborted,
-            Self::NoLease { .. } | Self::Write(Write::NoLease { .. }) => Code::NotFound,
-            Self::ResultsTooLarge { .. } | Self::ResultsRefused(_) | Self::Write(Write::NoSpace { .. }) => {
-                Code::ResourceExhausted
+            | Self::Watch(WatchError::PermissionDenied { .. })
+            | Self::Admin(Admin::PermissionDenied { .. }) => {
+                (Code::PermissionDenied, Reason::PermissionDenied)
             }
-            Self::Read(Read::Compacted { .. } | Read::FutureRevision { .. })
-            | Self::Watch(WatchError::Compacted { .. }) => Code::OutOfRange,
-            Self::UnexpectedResult | Self::Read(_) | Self::Write(_) | Self::Watch(_) => Code::Internal,
+            Self::Invalid(_)
+            | Self::Lock(_)
+            | Self::Entity(_)
+            | Self::Read(Read::Invalid { .. })
+            | Self::Write(Write::Invalid { .. })
+            | Self::Watch(WatchError::Invalid { .. })
+            | Self::Admin(Admin::Refused { .. }) => (Code::InvalidArgument, Reason::Invalid),
+            Self::Read(Read::TooLarge { .. })
+            | Self::Write(Write::TooLarge { .. } | Write::ResultsTooLarge { .. }) => {
+                (Code::InvalidArgument, Reason::TooLarge)
+            }
+            Self::NotReady(_) | Self::NoShardMap | Self::Connect(_) => (Code::Unavailable, Reason::NotReady),
+            Self::NoMemory(_) => (Code::Unavailable, Reason::NoMemory),
+            Self::Read(Read::Unavailable { .. })
+            | Self::Write(Write::Unavailable { .. })
+            | Self::Admin(Admin::Unreachable { .. }) => (Code::Unavailable, Reason::NoQuorum),
+            Self::Read(Read::Incompatible { .. }) | Self::Write(Write::Incompatible { .. }) => {
+                (Code::FailedPrecondition, Reason::NeedsUpgrade)
+            }
+            Self::Write(Write::NotANumber { .. }) => (Code::FailedPrecondition, Reason::NotANumber),
+            Self::Write(Write::Overflow { .. }) => (Code::OutOfRange, Reason::Overflow),
+            Self::Write(Write::Conflict { .. }) => (Code::Aborted, Reason::Conflict),
+            Self::NoLease { .. } | Self::Write(Write::NoLease { .. }) => {
+                (Code::NotFound, Reason::LeaseExpired)
+            }
+            Self::ResultsTooLarge { .. } | Self::ResultsRefused(_) => {
+                (Code::ResourceExhausted, Reason::TooLarge)
+            }
+            Self::Write(Write::NoSpace { .. }) => (Code::ResourceExhausted, Reason::NoSpace),
+            Self::Read(Read::Compacted { .. }) | Self::Watch(WatchError::Compacted { .. }) => {
+                (Code::OutOfRange, Reason::Compacted)
+            }
+            Self::Read(Read::FutureRevision { .. }) => (Code::OutOfRange, Reason::FutureRevision),
+            Self::UnexpectedResult | Self::Read(_) | Self::Write(_) | Self::Watch(_) | Self::Admin(_) => {
+                (Code::Internal, Reason::Internal)
+            }
         }
     }
 }
@@ -179,9 +216,7 @@ impl From<EntityError> for CallError {
 
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
-        let mut message = error.to_string();
-        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Self::new(error.code(), message)
+        error.status(error.kind().0)
     }
 }
 

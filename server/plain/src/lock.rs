@@ -9,14 +9,19 @@ use futures_util::StreamExt;
 use godwit_http::grpc::Messages;
 use prost::Message;
 use tokio::time::timeout;
+use tonic::{Request, Status};
 
-use crate::backend::Call;
+use crate::backend::{Call, Proxy};
 use crate::error::{CallError, InvalidRequest};
+use crate::heartbeat::Heartbeat;
 use crate::proto::{
     HeldLock, Leader, LeaderRequest, LeaderResponse, LockKeepAliveResponse, LockRequest, LockResponse,
     ProclaimRequest, ProclaimResponse, UnlockResponse,
 };
 use crate::request_id;
+
+/// A wait ends this long before the deadline at most, so that a distant caller too learns that it is still queued.
+const WAIT_MARGIN_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) async fn acquire(call: Call, request: LockRequest) -> Result<LockResponse, CallError> {
     let mut lock = named(&call, &request.name)?.with_value(request.value);
@@ -30,13 +35,19 @@ pub(crate) async fn acquire(call: Call, request: LockRequest) -> Result<LockResp
         call.user_name.as_deref(),
         bits,
     )?;
-    let claim = lock.claim(id, request.wait_ms.map(Duration::from_millis));
-    let token = timeout(call.time_left(), claim)
+    let (wait, left) = (request.wait_ms.map(Duration::from_millis), call.time_left());
+    let limit = match wait {
+        Some(wait) if wait < left => left,
+        _ => left - (left / 10).min(WAIT_MARGIN_MAX),
+    };
+    let held = timeout(limit, lock.claim_timed(id, wait))
         .await
         .map_err(|_| CallError::StillWaiting)??;
+    let (token, remaining) = held.unwrap_or_default();
     Ok(LockResponse {
-        acquired: token.is_some(),
-        token: token.unwrap_or(0),
+        acquired: held.is_some(),
+        token,
+        remaining_ms: remaining.as_millis() as u64,
     })
 }
 
@@ -66,8 +77,18 @@ pub(crate) async fn leader(call: Call, request: LeaderRequest) -> Result<LeaderR
     Ok(call.read(read, Message::encoded_len).await?.0)
 }
 
-/// The encoded responses. The first is read here, so that a refusal fails the call itself.
-pub(crate) async fn observe(call: Call, request: LeaderRequest) -> Result<Messages, CallError> {
+/// The encoded responses.
+pub(crate) async fn observe(proxy: &Proxy, request: Request<LeaderRequest>) -> Result<Messages, Status> {
+    let has_heartbeat = request.get_ref().heartbeat;
+    let responses = proxy.stream(request, leaders).await?;
+    Ok(match has_heartbeat {
+        true => Heartbeat::OBSERVE.fill(responses),
+        false => responses,
+    })
+}
+
+/// The first is read here, so that a refusal fails the call itself.
+async fn leaders(call: Call, request: LeaderRequest) -> Result<Messages, CallError> {
     let mut observer = named(&call, &request.name)?.observe();
     let first = futures_util::stream::iter([Ok(observer.next().await?)]);
     let responses = first.chain(observer.into_stream()).map(|leader| match leader {
@@ -92,5 +113,8 @@ fn token(token: u64) -> Result<u64, InvalidRequest> {
 
 fn response(leader: Option<client::Leader>) -> LeaderResponse {
     let leader = leader.map(|client::Leader { token, value, .. }| Leader { token, value });
-    LeaderResponse { leader }
+    LeaderResponse {
+        leader,
+        heartbeat: false,
+    }
 }

@@ -12,7 +12,7 @@ use tonic_reflection::server::Builder;
 
 use crate::backend::{Backend, CallKind, Proxy};
 use crate::proto::store_server::{Store, StoreServer};
-use crate::{entity, json, kv, lease, lock, proto, txn, watch};
+use crate::{entity, feed, json, kv, lease, lock, proto, txn};
 
 /// The public protocols. Those between hosts are not listed.
 const DESCRIPTOR_SETS: [&[u8]; 3] = [
@@ -20,8 +20,8 @@ const DESCRIPTOR_SETS: [&[u8]; 3] = [
     client::proto::FILE_DESCRIPTOR_SET,
     tonic_health::pb::FILE_DESCRIPTOR_SET,
 ];
-/// Anybody may send a health check.
-const HEALTH_BYTES_MAX: usize = 8 << 10;
+/// Anybody may send a health check or a login.
+pub(crate) const ANONYMOUS_BYTES_MAX: usize = 8 << 10;
 const COMPILED_IN: &str = "the build produces valid descriptors";
 
 pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -46,11 +46,13 @@ pub fn routes(backend: Backend) -> Routes {
         )
     };
     let grpc = Routes::new(store)
-        .add_service(HealthServer::new(proxy.clone()).max_decoding_message_size(HEALTH_BYTES_MAX))
+        .add_service(HealthServer::new(proxy.clone()).max_decoding_message_size(ANONYMOUS_BYTES_MAX))
         .add_service(reflection().build_v1().expect(COMPILED_IN))
         .add_service(reflection().build_v1alpha().expect(COMPILED_IN));
+    let login = StoreServer::new(proxy.clone()).max_decoding_message_size(ANONYMOUS_BYTES_MAX);
     let gateway = axum::routing::any(json::serve).with_state(proxy);
     grpc.into_axum_router()
+        .route_service("/godwit.store.v1.Store/Login", login)
         .route("/v1/", gateway.clone())
         .route("/v1/{*method}", gateway)
         .into()
@@ -87,6 +89,12 @@ impl Store for Proxy {
         self.serve(request, crate::features::features).await
     }
 
+    async fn login(&self, request: Request<proto::LoginRequest>) -> Reply<proto::LoginResponse> {
+        let (_, extensions, login) = request.into_parts();
+        let (token, expires_ms) = (self.backend.log_in)(&extensions, login.user, login.password).await?;
+        Ok(Response::new(proto::LoginResponse { token, expires_ms }))
+    }
+
     async fn delete(&self, request: Request<proto::DeleteRequest>) -> Reply<proto::DeleteResponse> {
         self.timed(CallKind::Delete, request, kv::delete).await
     }
@@ -109,7 +117,7 @@ impl Store for Proxy {
     }
 
     async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Messages<proto::WatchResponse>> {
-        Ok(stream_response(watch::open(self, request).await?))
+        Ok(stream_response(feed::open(self, request).await?))
     }
 
     async fn lock(&self, request: Request<proto::LockRequest>) -> Reply<proto::LockResponse> {
@@ -147,9 +155,7 @@ impl Store for Proxy {
         &self,
         request: Request<proto::LeaderRequest>,
     ) -> Reply<Messages<proto::LeaderResponse>> {
-        Ok(stream_response(
-            self.serve(request, lock::observe).await?.into_inner(),
-        ))
+        Ok(stream_response(lock::observe(self, request).await?))
     }
 
     async fn lease_grant(&self, request: Request<proto::LeaseGrantRequest>) -> Reply<proto::Lease> {
@@ -224,7 +230,7 @@ impl Store for Proxy {
         &self,
         request: Request<proto::EntityChangesRequest>,
     ) -> Reply<Messages<proto::EntityChangesResponse>> {
-        Ok(stream_response(entity::changes::open(self, request).await?))
+        Ok(stream_response(feed::open(self, request).await?))
     }
 
     async fn entity_changes_many(
@@ -278,6 +284,13 @@ impl Store for Proxy {
             .await
     }
 
+    async fn collection_create(
+        &self,
+        request: Request<proto::CollectionCreateRequest>,
+    ) -> Reply<proto::CollectionCreateResponse> {
+        self.serve(request, entity::manage::create_collection).await
+    }
+
     async fn collection_scan(
         &self,
         request: Request<proto::CollectionScanRequest>,
@@ -290,7 +303,7 @@ impl Store for Proxy {
         &self,
         request: Request<proto::CollectionWatchRequest>,
     ) -> Reply<Messages<proto::CollectionWatchResponse>> {
-        Ok(stream_response(entity::collection::open(self, request).await?))
+        Ok(stream_response(feed::open(self, request).await?))
     }
 
     async fn entity_list(

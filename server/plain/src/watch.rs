@@ -3,22 +3,25 @@
 
 use std::convert::Infallible;
 
+use bytes::Bytes;
 use client::grpc::PAGE_BYTES_MAX;
 use client::{
     Client, KeyRange, SnapshotToken, Watch, WatchError, WatchFrom, WatchItem, WatchOptions, WatchPosition,
 };
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use godwit_http::budget::{Stage, Window};
 use godwit_http::grpc::Messages;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
-use tonic::{Request, Status};
 
-use crate::backend::{Call, Proxy};
+use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
+use crate::feed::{Cursor, Feed, Opening, PAGE_PAIRS, Page};
+use crate::heartbeat::Heartbeat;
 use crate::outbox::{Outbox, RESPONSE_EVENTS_MAX};
 use crate::proto::watch_request::Position;
-use crate::proto::{Event, WatchRequest, WatchResponse, event};
+use crate::proto::{Event, KeyValue, ScanRequest, WatchRequest, WatchResponse, event};
 use crate::resume_tokens::TokenSchedule;
 use crate::{SCHEMA, range};
 
@@ -48,25 +51,97 @@ struct Batch {
     last: WatchResponse,
 }
 
-/// The encoded responses of a watch.
-pub(crate) async fn open(proxy: &Proxy, request: Request<WatchRequest>) -> Result<Messages, Status> {
-    let bytes_max = proxy.backend.watch_bytes_max;
-    Ok(proxy
-        .serve(request, |call, request| watch(call, request, bytes_max))
-        .await?
-        .into_inner())
+impl Feed for WatchRequest {
+    fn wants_copy(&self) -> bool {
+        self.from_start
+    }
+
+    fn has_position(&self) -> bool {
+        self.position
+            .as_ref()
+            .is_some_and(|at| *at != Position::ResumeToken(Bytes::new()))
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        match self.periodic_tokens {
+            true => Heartbeat::PERIODIC_WATCH,
+            false => Heartbeat::WATCH,
+        }
+    }
+
+    fn reset(opening: Opening) -> Vec<u8> {
+        let response = WatchResponse {
+            created: opening == Opening::First,
+            reset: true,
+            ..WatchResponse::default()
+        };
+        response.encode_to_vec()
+    }
+
+    fn page(self, call: Call, cursor: Cursor) -> BoxFuture<'static, Result<Page, CallError>> {
+        Box::pin(copy(call, self, cursor))
+    }
+
+    fn at(self, position: Bytes) -> Self {
+        Self {
+            position: Some(Position::Snapshot(position)),
+            ..self
+        }
+    }
+
+    fn changes(
+        self,
+        call: Call,
+        opening: Opening,
+        bytes_max: u64,
+    ) -> BoxFuture<'static, Result<Messages, CallError>> {
+        Box::pin(watch(call, self, opening, bytes_max))
+    }
 }
 
-async fn watch(call: Call, request: WatchRequest, bytes_max: u64) -> Result<Messages, CallError> {
+async fn copy(call: Call, request: WatchRequest, cursor: Cursor) -> Result<Page, CallError> {
+    let range = range_of(&request)?;
+    let scan = ScanRequest {
+        start: range.start.max(cursor.next),
+        end: range.end,
+        limit: PAGE_PAIRS,
+        return_snapshot: true,
+        snapshot: cursor.position,
+        ..ScanRequest::default()
+    };
+    let page = crate::scan::scan(call, scan).await?;
+    let response = WatchResponse {
+        events: page.pairs.into_iter().map(Event::put).collect(),
+        ..WatchResponse::default()
+    };
+    Ok(Page {
+        response: response.encode_to_vec(),
+        cursor: Cursor {
+            position: page.snapshot,
+            next: page.next,
+        },
+    })
+}
+
+fn range_of(request: &WatchRequest) -> Result<KeyRange, InvalidRequest> {
+    match range::select(&request.prefix, &request.start, &request.end)? {
+        range if request.key.is_empty() => Ok(range),
+        range if range == KeyRange::all() => Ok(KeyRange::of(request.key.clone()..=request.key.clone())),
+        _ => Err(InvalidRequest::KeyAndRange),
+    }
+}
+
+async fn watch(
+    call: Call,
+    request: WatchRequest,
+    opening: Opening,
+    bytes_max: u64,
+) -> Result<Messages, CallError> {
     let mut batcher = Batcher {
         tokens: TokenSchedule::of(&request),
         is_consistent: request.consistent.then_some(false),
     };
-    let range = match range::select(&request.prefix, &request.start, &request.end)? {
-        range if request.key.is_empty() => range,
-        range if range == KeyRange::all() => KeyRange::of(request.key.clone()..=request.key),
-        _ => return Err(InvalidRequest::KeyAndRange.into()),
-    };
+    let range = range_of(&request)?;
     let from = match request.position {
         None => WatchFrom::Now,
         Some(Position::AfterRevision(revision)) => WatchFrom::After(revision),
@@ -92,7 +167,9 @@ async fn watch(call: Call, request: WatchRequest, bytes_max: u64) -> Result<Mess
     };
     let watch = relay.watch(from).await?;
     let created = WatchResponse {
-        created: true,
+        created: opening == Opening::First,
+        synced: opening == Opening::Later,
+        consistent: request.consistent && opening == Opening::Later,
         resume_token: watch.position().to_bytes(),
         ..WatchResponse::default()
     };
@@ -204,6 +281,16 @@ impl Batcher {
     /// None is due between points, so a caller may discard the events that it has not applied.
     fn token_due(&self) -> Option<Instant> {
         self.tokens.due().filter(|_| self.is_consistent != Some(false))
+    }
+}
+
+impl Event {
+    pub(crate) fn put(pair: KeyValue) -> Self {
+        Self {
+            r#type: event::Type::Put.into(),
+            pair: Some(pair),
+            ..Self::default()
+        }
     }
 }
 

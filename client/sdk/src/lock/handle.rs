@@ -105,10 +105,19 @@ impl Lock {
         id: Option<NonZeroU64>,
         wait: Option<Duration>,
     ) -> Result<Option<u64>, LockError> {
+        Ok(self.claim_timed(id, wait).await?.map(|(token, _)| token))
+    }
+
+    /// The same, and returns how long the lock lasts at least without a renewal.
+    pub async fn claim_timed(
+        &self,
+        id: Option<NonZeroU64>,
+        wait: Option<Duration>,
+    ) -> Result<Option<(u64, Duration)>, LockError> {
         let mut contender = Contender::new(self, id)?;
         let token = contender.acquire(wait).await?;
         contender.revokes_on_drop &= token.is_none();
-        Ok(token)
+        Ok(token.map(|token| (token, contender.lease.left())))
     }
 
     /// Restarts the holder's time to live, or fails with [`LockError::NotHeld`].

@@ -37,7 +37,7 @@ pub struct Exhausted;
 
 impl From<Exhausted> for Status {
     fn from(error: Exhausted) -> Self {
-        Self::unavailable(error.to_string())
+        crate::failure::Reason::NoMemory.status(tonic::Code::Unavailable, error.to_string())
     }
 }
 

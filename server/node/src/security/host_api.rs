@@ -122,6 +122,24 @@ impl Host {
         passwords::log_in(self, from, keyspace, name, password).await
     }
 
+    /// Serves a `Login` call with these extensions. Returns a token, and when it expires.
+    pub fn serve_login(
+        &self,
+        extensions: &http::Extensions,
+        name: String,
+        password: String,
+    ) -> BoxFuture<'static, Result<(String, u64), Status>> {
+        let (host, actor) = (self.clone(), Actor::of(extensions));
+        let connection = extensions.get::<Arc<Connection>>().cloned();
+        Box::pin(async move {
+            let user = host.log_in(&actor, None, &name, &password).await?;
+            if let Some(connection) = connection {
+                connection.mark_authenticated();
+            }
+            host.issue_token(user).map_err(Status::from)
+        })
+    }
+
     /// Commits a change for a caller who may make it, and waits until the hosts enforce it.
     pub fn change_auth(
         &self,

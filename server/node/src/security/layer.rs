@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine};
+use godwit_http::failure::refusal;
 use http::{HeaderMap, Request, Response, header};
 use placement::auth::{ClusterRole, Mode};
 use tonic::Status;
@@ -156,14 +157,6 @@ pub(crate) async fn authorize<E, F: Future<Output = Result<Response<Body>, E>>>(
     match admit_call(&host, &mut head).await {
         Ok(Some(actor)) => actor.attribute(call(head)).await,
         Ok(None) => call(head).await,
-        Err(denied) => Ok(refusal(&head.headers, denied)),
+        Err(denied) => Ok(refusal(&head.headers, denied.http_status(), Status::from(denied))),
     }
-}
-
-fn refusal(headers: &HeaderMap, denied: Denied) -> Response<Body> {
-    if godwit_http::meter::is_grpc(headers) {
-        return Status::from(denied).into_http();
-    }
-    let error = serde_json::json!({"error": {"code": denied.code() as i32, "message": denied.to_string()}});
-    godwit_http::response(denied.http_status(), godwit_http::JSON, format!("{error}\n"))
 }

@@ -51,13 +51,16 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.v1.Kv", Need::User, &["Call", "ShardMap", "ReserveShard"]),
     ("godwit.v1.Watch", Need::User, &["Watch"]),
     ("godwit.store.v1.Store", Need::User, &[
-        "Get", "Put", "Add", "Append", "Features", "Delete", "Scan", "Txn", "Watch",
+        "Get", "Put", "Add", "Append", "Features", "Delete", "Scan", "Txn", "Read", "Commit", "Watch",
         "LeaseGrant", "LeaseKeepAlive", "LeaseRevoke", "LeaseTimeToLive",
         "Lock", "LockKeepAlive", "Unlock", "Campaign", "Proclaim", "Resign", "Leader", "Observe",
         "EntityGet", "EntityPut", "EntityAdd", "EntityDelete", "EntityScan", "EntityTxn", "EntityWatch",
         "EntityCreate", "EntityDestroy", "EntityLocate", "EntityMove", "EntityPin", "EntityUnpin", "EntityList",
         "EntityAppend", "CollectionScan", "CollectionWatch", "EntityChanges", "EntityChangesMany",
     ]),
+    // It calls `CreateCollection` with the caller's rights.
+    ("godwit.store.v1.Store", Need::User, &["CollectionCreate"]),
+    ("godwit.store.v1.Store", Need::Nothing, &["Login"]),
     ("godwit.v1.Admin", Need::AdminUser, &["Init"]),
     ("godwit.v1.Admin", Need::JoiningHost, &["Join"]),
     // It discards acknowledged writes.
@@ -106,8 +109,11 @@ const TABLE: &[(&str, Need, &[&str])] = &[
 
 /// What the call at an HTTP path needs.
 pub fn of_path(path: &str) -> Option<Need> {
-    if path.starts_with(JSON_PREFIX) {
-        return Some(Need::User);
+    if let Some(method) = path.strip_prefix(JSON_PREFIX) {
+        return Some(match method.eq_ignore_ascii_case("Login") {
+            true => Need::Nothing,
+            false => Need::User,
+        });
     }
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     let row = TABLE

@@ -7,10 +7,10 @@ use std::task::{Context, Poll};
 
 use client::{AdminClient, BoxFuture};
 use godwit_http::budget::Account;
-use godwit_http::{TEXT, response};
+use godwit_http::{TEXT, failure, response};
 use godwit_net::{Rank, TooManyConnections};
 use http::{Extensions, HeaderValue, Request, Response, StatusCode};
-use tonic::Status;
+use tonic::Code;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
@@ -113,8 +113,13 @@ fn admit(host: &Host, extensions: &Extensions, exempt: Option<Rank>) -> Result<(
 }
 
 fn refusal(request: &Request<Body>, full: TooManyConnections) -> Response<Body> {
-    if godwit_http::meter::is_grpc(request.headers()) {
-        return Status::resource_exhausted(full.to_string()).into_http();
+    let is_gateway = request
+        .uri()
+        .path()
+        .starts_with(super::middleware::GATEWAY_PREFIX);
+    if is_gateway || godwit_http::meter::is_grpc(request.headers()) {
+        let status = failure::Reason::NoMemory.status(Code::ResourceExhausted, full.to_string());
+        return failure::refusal(request.headers(), StatusCode::SERVICE_UNAVAILABLE, status);
     }
     response(StatusCode::SERVICE_UNAVAILABLE, TEXT, full.to_string())
 }

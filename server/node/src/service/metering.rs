@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use godwit_http::Response;
 use godwit_http::budget::Stage;
 use godwit_http::cost::Schema;
+use godwit_http::failure::refusal;
 use godwit_http::gateway::http_status;
-use godwit_http::meter::{Encoding, Meter, is_grpc};
-use godwit_http::{JSON, Response, response};
+use godwit_http::meter::{Encoding, Meter};
 use http::Request;
 use tonic::Status;
 use tonic::body::Body;
@@ -48,12 +49,7 @@ pub(super) async fn serve<S: Service<Request<Body>, Response = Response>>(
     Ok(
         match Meter::admit(account, encoding, &mut request).map_err(Status::from) {
             Ok(meter) => meter.respond(stage, inner.oneshot(request).await?),
-            Err(status) if is_grpc(request.headers()) => status.into_http(),
-            Err(status) => {
-                let error =
-                    serde_json::json!({"error": {"code": status.code() as i32, "message": status.message()}});
-                response(http_status(status.code()), JSON, format!("{error}\n"))
-            }
+            Err(status) => refusal(request.headers(), http_status(status.code()), status),
         },
     )
 }

@@ -11,9 +11,9 @@ use std::task::{Context, Poll};
 use client::BoxFuture;
 use client::grpc::{TIMEOUT_HEADER, parse_timeout};
 use futures_util::{FutureExt, TryFutureExt};
-use godwit_http::{TEXT, gateway, meter, response};
+use godwit_http::{TEXT, failure, gateway, meter, response};
 use http::{Request, Response, StatusCode, Version};
-use tonic::Status;
+use tonic::Code;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
@@ -22,6 +22,7 @@ use crate::host::Host;
 use crate::security::{Connection, Denied, authorize};
 
 pub(super) const GATEWAY_PREFIX: &str = "/v1/";
+const READY_PATH: &str = "/readyz";
 const STORE_PREFIX: &str = "/godwit.store.v1.";
 
 #[derive(Clone)]
@@ -53,7 +54,9 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let is_gateway = request.uri().path().starts_with(GATEWAY_PREFIX);
-        if request.version() != Version::HTTP_2 && !is_gateway {
+        let is_store = request.uri().path().starts_with(STORE_PREFIX);
+        let is_probe = request.uri().path() == READY_PATH;
+        if is_probe || request.version() != Version::HTTP_2 && !is_gateway {
             if let Some(connection) = request.extensions().get::<Arc<Connection>>()
                 && connection.is_forbidden_plaintext()
             {
@@ -65,13 +68,17 @@ where
                     ))
                 });
             }
+            if is_probe {
+                let answer = readiness(&self.1);
+                return Box::pin(async { Ok(answer) });
+            }
             let text = format!(
                 "This port serves gRPC over HTTP/2, and JSON under {GATEWAY_PREFIX}. For etcd's API, \
                  see --listen-etcd\n"
             );
             return Box::pin(async { Ok(response(StatusCode::NOT_FOUND, TEXT, text)) });
         }
-        if (is_gateway || request.uri().path().starts_with(STORE_PREFIX))
+        if (is_gateway || is_store)
             && let Some(connection) = request.extensions().get::<Arc<Connection>>()
         {
             connection.is_application.store(true, Relaxed);
@@ -90,20 +97,34 @@ where
             Some(timeout) => tokio::time::timeout(timeout, call)
                 .unwrap_or_else(move |_| {
                     let text = format!("no answer within the deadline of {timeout:?}");
+                    let status = failure::Reason::UnknownOutcome.status(Code::DeadlineExceeded, text);
+                    // The service would have answered in time, had this host not been slow.
+                    let status = failure::redirect_if(status, || true);
                     Ok(match is_gateway {
-                        true => response(StatusCode::GATEWAY_TIMEOUT, TEXT, text),
-                        false => Status::deadline_exceeded(text).into_http(),
+                        true => failure::json_response(StatusCode::GATEWAY_TIMEOUT, &status),
+                        false => status.into_http(),
                     })
                 })
                 .right_future(),
         };
         Box::pin(async move {
-            let response = call.await?;
+            let mut response = call.await?;
+            if is_store {
+                failure::complete(response.headers_mut());
+            }
             // After a timeout, tonic's timer would end the wait with its own status.
             if let Some(drain) = drain.filter(|_| !response.status().is_success() && timeout.is_none()) {
                 drain.await;
             }
             Ok(response)
         })
+    }
+}
+
+/// Needs no login, like gRPC's health check, and tells no more than that.
+fn readiness(host: &Host) -> Response<Body> {
+    match host.unready_reason() {
+        None => response(StatusCode::OK, TEXT, "ready\n"),
+        Some(_) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready\n"),
     }
 }

@@ -40,14 +40,7 @@ impl Security for SecurityService {
     async fn login(&self, request: Request<LoginRequest>) -> Reply<LoginReply> {
         let (_, extensions, login) = request.into_parts();
         let password = login.password.unwrap_or_default().text;
-        let user = self
-            .0
-            .log_in(&Actor::of(&extensions), None, &login.user, &password)
-            .await?;
-        if let Some(connection) = extensions.get::<Arc<Connection>>() {
-            connection.mark_authenticated();
-        }
-        let (text, expires_ms) = self.0.issue_token(user)?;
+        let (text, expires_ms) = self.0.serve_login(&extensions, login.user, password).await?;
         Ok(Response::new(LoginReply {
             token: Some(Secret { text }),
             expires_ms,

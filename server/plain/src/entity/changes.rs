@@ -6,10 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 
 use bytes::Bytes;
+use client::WatchError;
 use client::entity::{Batch, Entity, EntityChanges, ResumeToken};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll};
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use godwit_http::budget::{Account, Reservation, Stage, Window};
+use godwit_http::failure::Details;
 use godwit_http::grpc::Messages;
 use godwit_http::meter::admit_inner_watch;
 use prost::Message;
@@ -19,9 +22,12 @@ use tonic::{Request, Status, Streaming};
 use super::watch::{change_bytes, event_of};
 use crate::backend::{Call, Proxy};
 use crate::error::CallError;
+use crate::feed::{self, Cursor, Feed, Opening, PAGE_PAIRS, Page};
+use crate::heartbeat::Heartbeat;
 use crate::outbox::{Outbox, RESPONSE_EVENTS_MAX};
 use crate::proto::{
-    EntityChangesCall, EntityChangesReply, EntityChangesRequest, EntityChangesResponse, Event,
+    EntityChangesCall, EntityChangesReply, EntityChangesRequest, EntityChangesResponse, EntityScanRequest,
+    Event,
 };
 
 /// A token and the lengths of fields.
@@ -35,18 +41,88 @@ const RESPONSE_FIELD: u32 = 2;
 struct Relay {
     entity: Entity,
     prefix: Bytes,
+    /// A reset ends the changes, since a new copy has to come first.
+    is_copied: bool,
     window: Window,
     outbox: Outbox,
 }
 
-/// The encoded responses of a watch.
-pub(crate) async fn open(proxy: &Proxy, request: Request<EntityChangesRequest>) -> Result<Messages, Status> {
-    let bytes_max = proxy.backend.watch_bytes_max;
-    let opened = proxy.serve(request, |call, request| watch(call, request, bytes_max));
-    Ok(opened.await?.into_inner())
+impl Feed for EntityChangesRequest {
+    fn wants_copy(&self) -> bool {
+        self.from_start
+    }
+
+    fn has_position(&self) -> bool {
+        !self.resume_token.is_empty()
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        Heartbeat::ENTITY_CHANGES
+    }
+
+    fn reset(opening: Opening) -> Vec<u8> {
+        let response = EntityChangesResponse {
+            created: opening == Opening::First,
+            reset: true,
+            ..EntityChangesResponse::default()
+        };
+        response.encode_to_vec()
+    }
+
+    fn page(self, call: Call, cursor: Cursor) -> BoxFuture<'static, Result<Page, CallError>> {
+        Box::pin(copy(call, self, cursor))
+    }
+
+    fn at(self, position: Bytes) -> Self {
+        Self {
+            resume_token: position,
+            ..self
+        }
+    }
+
+    fn changes(
+        self,
+        call: Call,
+        opening: Opening,
+        bytes_max: u64,
+    ) -> BoxFuture<'static, Result<Messages, CallError>> {
+        Box::pin(watch(call, self, opening, bytes_max))
+    }
 }
 
-async fn watch(call: Call, request: EntityChangesRequest, bytes_max: u64) -> Result<Messages, CallError> {
+async fn copy(call: Call, request: EntityChangesRequest, cursor: Cursor) -> Result<Page, CallError> {
+    let scan = EntityScanRequest {
+        entity: request.entity,
+        prefix: request.prefix,
+        start: cursor.next,
+        limit: PAGE_PAIRS,
+        passive: true,
+        ..EntityScanRequest::default()
+    };
+    let page = super::keys::scan(call, scan).await?;
+    let response = EntityChangesResponse {
+        events: page.pairs.into_iter().map(Event::put).collect(),
+        ..EntityChangesResponse::default()
+    };
+    Ok(Page {
+        response: response.encode_to_vec(),
+        cursor: Cursor {
+            position: if cursor.position.is_empty() {
+                page.resume_token
+            } else {
+                cursor.position
+            },
+            next: page.next,
+        },
+    })
+}
+
+async fn watch(
+    call: Call,
+    request: EntityChangesRequest,
+    opening: Opening,
+    bytes_max: u64,
+) -> Result<Messages, CallError> {
     let token = Some(&request.resume_token).filter(|token| !token.is_empty());
     let from = token.map(|token| ResumeToken::from_bytes(token)).transpose()?;
     let (outbox, responses) = Outbox::new();
@@ -54,12 +130,14 @@ async fn watch(call: Call, request: EntityChangesRequest, bytes_max: u64) -> Res
         entity: call.entity(&request.entity)?,
         // A slice would keep the request's frame in memory.
         prefix: Bytes::copy_from_slice(&request.prefix),
+        is_copied: request.from_start,
         window: Window::new(call.account, Stage::Response, bytes_max),
         outbox,
     };
     let changes = relay.entity.changes(relay.prefix.clone(), from).await?;
     let created = EntityChangesResponse {
-        created: true,
+        created: opening == Opening::First,
+        synced: opening == Opening::Later,
         resume_token: changes.resume_token().to_bytes(),
         ..EntityChangesResponse::default()
     };
@@ -74,6 +152,10 @@ impl Relay {
         loop {
             let sent = changes.resume_token();
             let batch = changes.next().await?;
+            if batch.reset && self.is_copied {
+                let message = "changes of the entity were missed".to_owned();
+                return Err(WatchError::Compacted { message, oldest: 0 }.into());
+            }
             let bytes = RESPONSE_BYTES + batch.changes.iter().map(change_bytes).sum::<usize>();
             // What was reserved is for the batch that did not fit.
             let Some(room) = reserved.take().or_else(|| self.window.try_reserve(bytes)) else {
@@ -88,6 +170,7 @@ impl Relay {
             } = batch;
             let response_of = move |events: Vec<Event>, fragment: bool| EntityChangesResponse {
                 created: false,
+                synced: false,
                 reset,
                 events,
                 resume_token: if fragment {
@@ -150,7 +233,7 @@ pub(crate) fn open_many(
         }
         Poll::Ready(Some(Ok(Bytes::from(message))))
     });
-    Ok(messages.boxed())
+    Ok(Heartbeat::EMPTY.fill(messages.boxed()))
 }
 
 impl Shared {
@@ -172,7 +255,7 @@ impl Shared {
         let (proxy, running) = (self.proxy.clone(), self.running.clone());
         let opening = async move {
             let room: Reservation = room?;
-            let responses = open(&proxy, request).await?;
+            let responses = feed::open_quiet(&proxy, request).await?;
             Ok::<_, Status>(responses.inspect(move |_| {
                 let _held = &room;
             }))
@@ -204,6 +287,8 @@ fn reply(id: u64, response: Result<Bytes, Status>) -> Vec<u8> {
     };
     if let Err(status) = &response {
         (reply.code, reply.message) = (status.code().into(), status.message().to_owned());
+        let details = Details::of(status);
+        (reply.reason, reply.retry) = (details.reason.to_owned(), details.retry.to_owned());
     }
     let mut encoded = reply.encode_to_vec();
     if let Ok(response) = response {

@@ -6,19 +6,22 @@ use bytes::Bytes;
 use client::SnapshotToken;
 use client::entity::{Change, Collection, CollectionFrom, CollectionPage, CollectionWatch};
 use client::grpc::PageBudget;
+use futures_util::future::BoxFuture;
 use godwit_http::budget::{Stage, Window};
 use godwit_http::grpc::Messages;
-use tonic::{Request, Status};
+use prost::Message;
 
 use super::watch::{change_bytes, event_of};
-use crate::backend::{Call, Proxy};
+use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
+use crate::feed::{Cursor, Feed, Opening, PAGE_PAIRS, Page};
+use crate::heartbeat::Heartbeat;
 use crate::memory::page_values;
 use crate::outbox::{Outbox, RESPONSE_EVENTS_MAX};
 use crate::proto::collection_watch_request::Position;
 use crate::proto::{
     CollectionEvent, CollectionGap, CollectionPair, CollectionScanRequest, CollectionScanResponse,
-    CollectionWatchRequest, CollectionWatchResponse,
+    CollectionWatchRequest, CollectionWatchResponse, event,
 };
 
 /// The memory for each pair of a large page while it is read: the pair, a marker and a locator.
@@ -85,17 +88,84 @@ async fn fitted(page: CollectionPage) -> CollectionScanResponse {
     response
 }
 
-/// The encoded responses of a watch.
-pub(crate) async fn open(
-    proxy: &Proxy,
-    request: Request<CollectionWatchRequest>,
-) -> Result<Messages, Status> {
-    let bytes_max = proxy.backend.watch_bytes_max;
-    let opened = proxy.serve(request, |call, request| watch(call, request, bytes_max));
-    Ok(opened.await?.into_inner())
+impl Feed for CollectionWatchRequest {
+    fn wants_copy(&self) -> bool {
+        self.from_start
+    }
+
+    fn has_position(&self) -> bool {
+        self.position
+            .as_ref()
+            .is_some_and(|at| *at != Position::ResumeToken(Bytes::new()))
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        Heartbeat::COLLECTION_WATCH
+    }
+
+    fn reset(opening: Opening) -> Vec<u8> {
+        let response = CollectionWatchResponse {
+            created: opening == Opening::First,
+            reset: true,
+            ..CollectionWatchResponse::default()
+        };
+        response.encode_to_vec()
+    }
+
+    fn page(self, call: Call, cursor: Cursor) -> BoxFuture<'static, Result<Page, CallError>> {
+        Box::pin(copy(call, self, cursor))
+    }
+
+    fn at(self, position: Bytes) -> Self {
+        Self {
+            position: Some(Position::Snapshot(position)),
+            ..self
+        }
+    }
+
+    fn changes(
+        self,
+        call: Call,
+        opening: Opening,
+        bytes_max: u64,
+    ) -> BoxFuture<'static, Result<Messages, CallError>> {
+        Box::pin(watch(call, self, opening, bytes_max))
+    }
 }
 
-async fn watch(call: Call, request: CollectionWatchRequest, bytes_max: u64) -> Result<Messages, CallError> {
+async fn copy(call: Call, request: CollectionWatchRequest, cursor: Cursor) -> Result<Page, CallError> {
+    let request = CollectionScanRequest {
+        collection: request.collection,
+        start: cursor.next,
+        limit: PAGE_PAIRS,
+        return_snapshot: true,
+        snapshot: cursor.position,
+    };
+    let page = scan(call, request).await?;
+    let put = |CollectionPair { id, pair }: CollectionPair| CollectionEvent {
+        id,
+        r#type: event::Type::Put.into(),
+        pair,
+    };
+    let response = CollectionWatchResponse {
+        events: page.pairs.into_iter().map(put).collect(),
+        ..CollectionWatchResponse::default()
+    };
+    Ok(Page {
+        response: response.encode_to_vec(),
+        cursor: Cursor {
+            position: page.snapshot,
+            next: page.next,
+        },
+    })
+}
+
+async fn watch(
+    call: Call,
+    request: CollectionWatchRequest,
+    opening: Opening,
+    bytes_max: u64,
+) -> Result<Messages, CallError> {
     let from = match request.position {
         None => CollectionFrom::Now,
         Some(Position::ResumeToken(token)) => CollectionFrom::Token(token),
@@ -106,7 +176,8 @@ async fn watch(call: Call, request: CollectionWatchRequest, bytes_max: u64) -> R
     let window = Window::new(call.account, Stage::Response, bytes_max);
     let (outbox, responses) = Outbox::new();
     let created = CollectionWatchResponse {
-        created: true,
+        created: opening == Opening::First,
+        synced: opening == Opening::Later,
         resume_token: watch.token(),
         lacking: lacking(&watch),
         ..CollectionWatchResponse::default()
@@ -127,7 +198,7 @@ async fn forward(
         let changes = watch.next().await?;
         let is_progress = changes.is_empty();
         let (token, gaps) = (watch.token(), lacking(&watch));
-        let mut bytes = token.len() + gaps.iter().map(prost::Message::encoded_len).sum::<usize>();
+        let mut bytes = token.len() + gaps.iter().map(Message::encoded_len).sum::<usize>();
         for (id, change) in &changes {
             bytes += id.len() + change_bytes(change);
         }

@@ -1,17 +1,39 @@
-//! Creating, destroying, placing and listing entities.
+//! Creating collections, and creating, destroying, placing and listing entities.
 
+use client::AdminError;
 use client::entity::{Location, Moved};
 use prost::Message;
 
 use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
 use crate::proto::{
-    EntityDestroyRequest, EntityListRequest, EntityListResponse, EntityLocateRequest, EntityLocateResponse,
-    EntityLocation, EntityMoveRequest, EntityMoveResponse, EntityRequest, EntityWriteResponse,
+    CollectionCreateRequest, CollectionCreateResponse, EntityDestroyRequest, EntityListRequest,
+    EntityListResponse, EntityLocateRequest, EntityLocateResponse, EntityLocation, EntityMoveRequest,
+    EntityMoveResponse, EntityRequest, EntityWriteResponse,
 };
 use crate::request_id;
 
 const LIST_LIMIT_MAX: u32 = 1_000;
+
+pub(crate) async fn create_collection(
+    call: Call,
+    request: CollectionCreateRequest,
+) -> Result<CollectionCreateResponse, CallError> {
+    let name = request.collection;
+    let message = call
+        .client()
+        .admin_client()?
+        .create_collection(&name)
+        .await?
+        .refused;
+    if !message.is_empty() {
+        let existing = call.client().admin_client()?.collections().await?.collections;
+        if !existing.iter().any(|collection| collection.name == name) {
+            return Err(AdminError::Refused { message }.into());
+        }
+    }
+    Ok(CollectionCreateResponse {})
+}
 
 pub(crate) async fn create(call: Call, request: EntityRequest) -> Result<EntityWriteResponse, CallError> {
     let id = request_id::of_method("EntityCreate", &request.request_id, &request)?;

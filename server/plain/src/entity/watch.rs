@@ -12,6 +12,7 @@ use tonic::{Request, Status};
 
 use crate::backend::{Call, Proxy};
 use crate::error::CallError;
+use crate::heartbeat::Heartbeat;
 use crate::outbox::{Outbox, RESPONSE_EVENTS_MAX};
 use crate::proto::{EntityRequest, EntityWatchResponse, Event, KeyValue, event};
 
@@ -23,8 +24,14 @@ const EVENT_BYTES: usize = 64;
 /// The encoded responses of a watch.
 pub(crate) async fn open(proxy: &Proxy, request: Request<EntityRequest>) -> Result<Messages, Status> {
     let bytes_max = proxy.backend.watch_bytes_max;
-    let opened = proxy.serve(request, |call, request| watch(call, request, bytes_max));
-    Ok(opened.await?.into_inner())
+    let has_heartbeat = request.get_ref().heartbeat;
+    let responses = proxy
+        .stream(request, |call, request| watch(call, request, bytes_max))
+        .await?;
+    Ok(match has_heartbeat {
+        true => Heartbeat::ENTITY_WATCH.fill(responses),
+        false => responses,
+    })
 }
 
 async fn watch(call: Call, request: EntityRequest, bytes_max: u64) -> Result<Messages, CallError> {

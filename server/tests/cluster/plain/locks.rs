@@ -112,7 +112,10 @@ async fn an_election_spans_all_apis_and_its_calls_can_be_repeated() {
         ..Default::default()
     };
     let mut observed = store
-        .observe(LeaderRequest { name: "l".into() })
+        .observe(LeaderRequest {
+            name: "l".into(),
+            ..Default::default()
+        })
         .await
         .unwrap()
         .into_inner();

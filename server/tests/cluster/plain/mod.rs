@@ -1,6 +1,7 @@
 //! The store through gRPC and JSON clients with default settings.
 
 mod calls;
+mod contract;
 mod copies;
 mod failures;
 mod latency;

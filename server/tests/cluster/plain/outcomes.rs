@@ -20,6 +20,7 @@ async fn a_retried_creation_move_or_pin_does_not_undo_what_followed() {
     let ann = |id: &str| EntityRequest {
         entity: "users/ann".into(),
         request_id: id.into(),
+        ..Default::default()
     };
     let to = |region: &str, id: &str| EntityMoveRequest {
         entity: "users/ann".into(),

@@ -112,3 +112,19 @@ async fn the_python_example_runs() {
         "replaced: True again: False\nstock/apples = 2\nstock/pears = 5\nPUT workers/1\nDELETE workers/1\n"
     );
 }
+
+#[tokio::test]
+async fn the_guide_s_json_example_prints_what_it_shows() {
+    if !is_installed("node", &["-e", "fetch"]) {
+        return;
+    }
+    let guide = std::fs::read_to_string("../docs/guide/grpc.md").unwrap();
+    let block = |language: &str| {
+        let (_, rest) = guide.split_once(&format!("```{language}\n")).unwrap();
+        rest.split_once("```").unwrap().0.to_owned()
+    };
+    let (_cluster, address) = one_host().await;
+    let script = block("js").replace("127.0.0.1:7420", &address);
+    let printed = output(Command::new("node").args(["--input-type=module", "-e", &script]));
+    assert_eq!(printed, block("text"));
+}

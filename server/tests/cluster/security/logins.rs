@@ -217,3 +217,59 @@ async fn settings_shorten_tokens_audit_accesses_and_refuse_stale_rights() {
     .await;
     secure.ok(&status);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_logs_in_and_creates_collections_with_the_usual_rights_and_audit() {
+    let secure = Secure::describe(1).start().await;
+    secure.add_user("ann", &[]);
+    secure.add_user("operator", &[]);
+    let post = async |method: &str, body: String, headers: &[(&str, &str)]| {
+        let line = format!("POST /v1/{method} {body}");
+        let (status, body) = secure.https("", secure.address(), &line, headers).await;
+        (status, serde_json::from_str::<serde_json::Value>(&body).unwrap())
+    };
+    let login =
+        |user: &str, password: &str| serde_json::json!({"user": user, "password": password}).to_string();
+    assert_eq!(
+        secure.https("", secure.address(), "GET /readyz", &[]).await.0,
+        200
+    );
+    for (method, body, status, reason) in [
+        ("Get", "{}".to_owned(), 401, "UNAUTHENTICATED"),
+        ("Login", login("ann", "wrong"), 401, "UNAUTHENTICATED"),
+        ("Login", login("ann", &"x".repeat(10_000)), 400, "TOO_LARGE"),
+    ] {
+        let (found, reply) = post(method, body, &[]).await;
+        assert!(found == status && reply["error"]["reason"] == reason, "{reply}");
+        assert_eq!(reply["error"]["retry"], "no");
+    }
+    for (user, status) in [("ann", 403), ("operator", 200), ("operator", 200)] {
+        let (_, reply) = post("Login", login(user, PASSWORD), &[]).await;
+        assert!(reply["expiresMs"].is_string(), "{reply}");
+        let bearer = format!("Bearer {}", reply["token"].as_str().unwrap());
+        let body = r#"{"collection": "users"}"#.to_owned();
+        let (found, reply) = post("CollectionCreate", body, &[("authorization", bearer.as_str())]).await;
+        assert_eq!(found, status, "{user}: {reply}");
+    }
+    for texts in [
+        ["user ann", "wrong user name"],
+        ["user ann", "CreateCollection"],
+        ["user operator", "CreateCollection"],
+    ] {
+        crate::harness::until(&format!("{texts:?} is audited"), || {
+            let files = std::fs::read_dir(secure.cluster.hosts[0].folder.join("data/audit")).unwrap();
+            let log =
+                String::from_iter(files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()));
+            log.lines()
+                .any(|line| texts.iter().all(|text| line.contains(text)))
+        })
+        .await;
+    }
+    eventually("guessing is throttled", || async {
+        let (_, reply) = post("Login", login("ann", "guess"), &[]).await;
+        (reply["error"]["reason"] == "THROTTLED")
+            .then_some(())
+            .ok_or(reply.to_string())
+    })
+    .await;
+}

@@ -70,7 +70,7 @@ fn every_method_has_a_row() {
     for path in methods {
         assert_eq!(
             of_path(&path).expect(&path) == Need::Nothing,
-            path == "/godwit.v1.Security/Login"
+            ["/godwit.v1.Security/Login", "/godwit.store.v1.Store/Login"].contains(&path.as_str())
         );
     }
     assert_eq!(of_path("/godwit.v1.Admin/NewCall"), None);

@@ -114,6 +114,7 @@ async fn retry_creation_and_pin(regions: &Regions<'_>, name: String) -> anyhow::
     let create = EntityRequest {
         entity: entity.name().to_owned(),
         request_id: format!("create {name}"),
+        ..Default::default()
     };
     let pin = EntityMoveRequest {
         entity: entity.name().to_owned(),
