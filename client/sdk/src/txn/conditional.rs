@@ -403,9 +403,12 @@ async fn check(attempt: &Attempt, compare: &Compare) -> Result<(Finding, Read), 
     let is_past = compare.relation() == Relation::Equal
         && matches!(compare.operand, Some(Operand::ModRevision(expected) | Operand::CreateRevision(expected))
             if (1..=read.revision).contains(&expected));
+    // It stands for a token from before an entity's move.
+    let is_impossible =
+        compare.relation() == Relation::Less && matches!(compare.operand, Some(Operand::Version(0)));
     let finding = match holds(compare, pair) {
         true => Finding::Holds,
-        false if is_past => Finding::NeverAgain,
+        false if is_past || is_impossible => Finding::NeverAgain,
         false => Finding::Fails,
     };
     Ok((finding, read))

@@ -24,7 +24,7 @@ impl<V> Default for RangeMap<V> {
 
 impl<V: Clone> RangeMap<V> {
     /// Replaces whatever lies in the range.
-    pub(super) fn insert(&mut self, range: KeyRange, value: V) {
+    pub(crate) fn insert(&mut self, range: KeyRange, value: V) {
         self.remove(&range);
         if has_keys(&range) {
             self.0.insert(range.start.clone(), (range, value));
@@ -57,7 +57,7 @@ impl<V: Clone> RangeMap<V> {
         entries.take_while(move |(other, _)| common(other, range).is_some())
     }
 
-    pub(super) fn at(&self, key: &Bytes) -> Option<&(KeyRange, V)> {
+    pub(crate) fn at(&self, key: &Bytes) -> Option<&(KeyRange, V)> {
         let (_, entry) = self.0.range(..=key.clone()).next_back()?;
         entry.0.contains(key).then_some(entry)
     }

@@ -217,6 +217,24 @@ impl Attempt {
         Ok(self.visible(&key, stored))
     }
 
+    /// Fails if one of `pairs` shows an add without a sum, as an empty value. No commit validates an error, so this asks
+    /// the quorum. If that finds a sum, the pair is stale.
+    pub(crate) async fn check_sums(&self, pairs: &[KeyValue]) -> Result<(), Failure> {
+        for pair in pairs {
+            let delta = match self.log().writes.at(&pair.key) {
+                Some((_, Act::Put(put))) if pair.value.is_empty() => put.add,
+                _ => None,
+            };
+            if let Some(delta) = delta {
+                let range = single(&pair.key);
+                let at = self.cut.first_piece(&range).map(|(_, revision)| revision);
+                let stored = self.budget.get(pair.key.clone(), at).await?.pair;
+                sum(stored.as_ref(), delta)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Like [`Self::stored`], but the commit validates the read only if it is [noted](Self::note).
     pub(super) fn fetch(&self, key: Bytes) -> BoxFuture<'_, Result<(Option<KeyValue>, Read), Failure>> {
         Box::pin(async move {

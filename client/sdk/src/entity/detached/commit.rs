@@ -11,13 +11,16 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, join_all, try_join, try_join_all};
 
 use super::{Detached, Write, check_entity_count};
+use crate::KeyRange;
 use crate::append::{self, appends_of, as_append};
 use crate::entity::layout::own_key;
 use crate::entity::{Entity, EntityError, TxEntity};
 use crate::error::{End, Failure};
-use crate::proto::{Action, Transaction};
+use crate::proto::action::Act;
+use crate::proto::{Action, KeyValue, Transaction};
 use crate::txn::{
-    Attempt, Committed, Contender, Proof, Retries, SPANS_MAX, Terms, Ticket, anchor_in, written_by,
+    Attempt, Committed, Contender, Proof, RangeMap, Retries, SPANS_MAX, Terms, Ticket, anchor_in, between,
+    written_by,
 };
 
 /// The proofs that are checked to name the stale ones. Each takes a request.
@@ -41,7 +44,7 @@ pub struct Commit {
 pub enum Verdict {
     /// It took effect.
     Committed {
-        /// The key of each append, in their order.
+        /// The key of each append, in their order; empty if a later write has deleted it.
         appended_keys: Vec<Bytes>,
     },
     /// It had no effect, and the function must run again.
@@ -61,6 +64,8 @@ struct Committing<'a> {
     proofs: Vec<Proof>,
     /// By name, each with the client's own slot in its collection.
     entities: BTreeMap<String, (Entity, u32)>,
+    /// Those of the commit's writes that take effect, by their index.
+    writes: BTreeMap<usize, &'a Write>,
     /// The write whose shard keeps the request id.
     anchor: Option<&'a Write>,
 }
@@ -88,13 +93,15 @@ impl Detached {
                     check_entity_count(entities.len()).map_err(|failure| client.write_failed(failure))?;
                 }
             }
-            let is_append = |write: &&Write| write.act.as_ref().and_then(as_append).is_some();
-            let anchor = commit.writes.iter().find(is_append).or(commit.writes.first());
+            let writes = without_deleted_appends(&commit.writes);
+            let first_append = writes.values().copied().find(|write| is_append(write));
+            let anchor = first_append.or(writes.values().copied().next());
             let committing = Committing {
                 call: self,
                 commit,
                 proofs,
                 entities,
+                writes,
                 anchor: anchor.filter(|_| !commit.request_id.is_empty()),
             };
             let verdict = committing.run().await;
@@ -148,7 +155,7 @@ impl Committing<'_> {
         let locks = Vec::from_iter(locks.map(|(name, token)| is_held(attempt, name, *token)));
         let (opened, held) = try_join(self.open(attempt, |_| true), try_join_all(locks)).await?;
         let stored = self.stored(&opened)?;
-        for (write, action) in self.commit.writes.iter().zip(&stored) {
+        for (write, action) in self.writes.values().zip(&stored) {
             if let Some(act) = action.act.clone() {
                 write.apply(attempt, opened.get(write.entity.as_str()), act)?;
             }
@@ -202,12 +209,19 @@ impl Committing<'_> {
 
     async fn committed(&self, mut done: Committed, stored: &[Action]) -> Result<Verdict, Failure> {
         let appends = Vec::from_iter(appends_of(stored).cloned());
-        let mut appended_keys = done.take_keys(&self.call.budget, appends).await?;
-        let writes = self.commit.writes.iter();
-        let appends = writes.filter(|write| write.act.as_ref().and_then(as_append).is_some());
-        for (write, key) in appends.zip(&mut appended_keys) {
-            if !write.entity.is_empty() {
-                *key = own_key(key);
+        let mut keys = done.take_keys(&self.call.budget, appends).await?.into_iter();
+        let mut appended_keys = Vec::new();
+        for (index, write) in self.commit.writes.iter().enumerate() {
+            if is_append(write) {
+                let key = self.writes.get(&index).and_then(|_| keys.next());
+                let own = |key: Bytes| {
+                    if write.entity.is_empty() {
+                        key
+                    } else {
+                        own_key(&key)
+                    }
+                };
+                appended_keys.push(key.map(own).unwrap_or_default());
             }
         }
         Ok(Verdict::Committed { appended_keys })
@@ -234,7 +248,7 @@ impl Committing<'_> {
             act: write.stored(opened.get(write.entity.as_str())),
         };
         let mut stored = Transaction {
-            then: self.commit.writes.iter().map(action).collect(),
+            then: self.writes.values().copied().map(action).collect(),
             ..Transaction::default()
         };
         append::prepare(&mut stored, &self.commit.request_id)?;
@@ -257,14 +271,35 @@ impl Committing<'_> {
     }
 }
 
+fn is_append(write: &Write) -> bool {
+    write.act.as_ref().and_then(as_append).is_some()
+}
+
+fn without_deleted_appends(writes: &[Write]) -> BTreeMap<usize, &Write> {
+    let (mut kept, mut deleted) = (BTreeMap::new(), BTreeMap::<&str, RangeMap<()>>::new());
+    for (index, write) in writes.iter().enumerate().rev() {
+        let later = deleted.entry(write.entity.as_str()).or_default();
+        match &write.act {
+            None => later.insert(KeyRange::all(), ()),
+            Some(Act::DeleteRange(keys)) => later.insert(between(&keys.start, &keys.end), ()),
+            Some(Act::Put(put)) if put.append.is_some() && later.at(&put.key).is_some() => continue,
+            Some(_) => {}
+        }
+        kept.insert(index, write);
+    }
+    kept
+}
+
 /// `None`: it is held, but the attempt has read an outdated holder.
 async fn is_held(attempt: &Attempt, name: &Bytes, token: u64) -> Result<Option<bool>, Failure> {
-    let holder = attempt.stored(name.clone()).await?;
-    if holder.is_some_and(|it| it.create_revision == token) {
+    if token_of(attempt.stored(name.clone()).await?) == Some(token) {
         return Ok(Some(true));
     }
-    let holder = attempt.budget.get(name.clone(), None).await?.pair;
-    Ok(holder
-        .is_none_or(|it| it.create_revision != token)
-        .then_some(false))
+    let holder = token_of(attempt.budget.get(name.clone(), None).await?.pair);
+    Ok((holder != Some(token)).then_some(false))
+}
+
+/// Ordinary data that replaces a lock keeps its create revision, but not its lease.
+fn token_of(pair: Option<KeyValue>) -> Option<u64> {
+    pair.filter(|it| it.lease != 0).map(|it| it.create_revision)
 }

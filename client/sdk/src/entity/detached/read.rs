@@ -151,6 +151,7 @@ async fn select(
             page = scan(attempt, stored(range), *limit, *reverse).await?;
         }
     }
+    attempt.check_sums(&page.pairs).await?;
     if entity.is_some() {
         page.next = own_key(&page.next);
         for pair in &mut page.pairs {
