@@ -82,7 +82,11 @@ impl Operator {
         retry(async || Ok(client.put(key.clone(), "stored").await?)).await?;
         self.change_limits(KEY_LIMITS[0]).await?;
         retry(async || {
-            let put = client.put(key.clone(), "stored").await;
+            let other = format!("{key}{}", self.below(u64::MAX));
+            let put = client.put(other.clone(), "stored").await;
+            if put.is_ok() {
+                client.delete(other).await?;
+            }
             ensure!(
                 matches!(put, Err(MutationError::TooLarge { .. })),
                 "it is not refused yet"

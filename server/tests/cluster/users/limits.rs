@@ -9,15 +9,12 @@ use super::support::{fill, three_regions, values};
 use crate::command_line::{Shell, one_host};
 use crate::harness::{Cluster, eventually};
 
-/// Hosts learn of a change with their next map.
-async fn wait_until_refused(client: &Client, key: &str, value_bytes: usize, limit: &str) {
-    eventually("the limit holds", || async {
-        match client.put(key.to_owned(), vec![0; value_bytes]).await {
-            Err(MutationError::TooLarge { message }) if message.contains(limit) => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+async fn assert_refused(client: &Client, key: &str, value_bytes: usize, limit: &str) {
+    let put = client.put(key.to_owned(), vec![0; value_bytes]).await;
+    assert!(
+        matches!(&put, Err(MutationError::TooLarge { message }) if message.contains(limit)),
+        "{put:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,8 +36,10 @@ async fn lowered_limits_spare_what_is_stored() {
         .unwrap();
 
     sh.run("g admin limits --set key_bytes_max=64 --set limits.value_bytes_max=1KiB --set transaction_actions_max=8");
-    wait_until_refused(&client, "new", 2_000, "the limit is 1024").await;
-    wait_until_refused(&client, &long("kept"), 1, "the limit is 64").await;
+    assert_refused(&client, "new", 2_000, "the limit is 1024").await;
+    assert_refused(&client, &long("new"), 1, "the limit is 64").await;
+    assert_refused(&client, &long("swapped"), 2_000, "the limit is 1024").await;
+    client.put(long("swapped"), "short").await.unwrap();
     let many = (0..9).fold(Transaction::new(), |it, n| {
         it.then(Action::put(format!("n{n}"), "v"))
     });
@@ -74,6 +73,12 @@ async fn lowered_limits_spare_what_is_stored() {
         entity.pin(None).await.unwrap();
         assert_eq!(&values(entity).await, before);
     }
+    // This client tries the slot of its own region first.
+    let near = cluster.client_from("z1").await.with_deadline(crate::harness::PATIENCE);
+    let moved = near.entity("users", "large").unwrap();
+    moved.put(long("key"), "short").await.unwrap();
+    let refused = moved.put(long("new"), "short").await.unwrap_err();
+    assert!(refused.to_string().contains("key_bytes_max"), "{refused}");
     // They were copied, and have not been given shards of their own.
     assert!(
         cluster
@@ -110,7 +115,7 @@ async fn lowered_limits_spare_what_is_stored() {
 async fn raised_limits_reach_running_clients_and_have_bounds() {
     let (cluster, sh) = one_host().await;
     let (client, large) = (cluster.client().await, vec![1; 2 << 20]);
-    wait_until_refused(&client, "large", large.len(), "the limit is 1048576").await;
+    assert_refused(&client, "large", large.len(), "the limit is 1048576").await;
     for (setting, cause) in [
         ("value_bytes_max=8MiB", "limits.batch_bytes_max is"),
         ("value_bytes_max=1GiB", "limits.value_bytes_max is"),
@@ -127,13 +132,7 @@ async fn raised_limits_reach_running_clients_and_have_bounds() {
         (&shown["value_bytes_max"], &shown["key_bytes_max"]),
         (&(2 << 20).into(), &4_096.into())
     );
-    eventually("the value fits", || async {
-        client
-            .put("large", large.clone())
-            .await
-            .map_err(|error| error.to_string())
-    })
-    .await;
+    client.put("large", large.clone()).await.unwrap();
     sh.run(r#"seq -f '{"key":"p/%02g","value":"v"}' 21 | g kv import"#);
     let all = Transaction::new().then(Action::delete_range(KeyRange::prefix("p/")));
     let refused = client.transact(all).await.unwrap_err().to_string();

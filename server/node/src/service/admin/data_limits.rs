@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use client::proto::{ChangeDataLimitsRequest, DataLimit};
-use placement::{Command, DataLimits};
+use placement::{Command, DataLimits, Placement};
 use storage::shard::{LEASES_FORMER_DEFAULT, LEASES_UNLIMITED, Limits};
 use tonic::Status;
 
+use super::restores::await_maps;
 use super::rpc::AdminService;
 
 const CHANGEABLE: [&str; 8] = [
@@ -49,7 +50,7 @@ impl AdminService {
         Ok(CHANGEABLE.map(limit).into())
     }
 
-    /// Returns the refusal, or an empty text.
+    /// Returns the refusal, or an empty text once the hosts that answer know of the change.
     pub(super) async fn set_data_limits(&self, request: ChangeDataLimitsRequest) -> Result<String, Status> {
         let change = BTreeMap::from_iter(request.limits.into_iter().map(|it| (it.name, it.value)));
         let (now, changed) = self.limits_now()?;
@@ -58,12 +59,17 @@ impl AdminService {
             return Ok(error.to_string());
         }
         let (reason, now_ms) = (request.reason, self.host.now_ms());
-        self.change(Command::ChangeDataLimits {
+        let command = Command::ChangeDataLimits {
             limits,
             reason,
             now_ms,
-        })
-        .await
+        };
+        let refused = self.change(command).await?;
+        if refused.is_empty() {
+            let version = self.look(Placement::version)?;
+            await_maps(&self.host, version).await;
+        }
+        Ok(refused)
     }
 
     /// The limits in force, and the changes among them.

@@ -69,14 +69,19 @@ impl AdminService {
         let Accepted::RestoreChanged { version, replaced } = response.into_result().map_err(refused)? else {
             return Ok(BeginRestoreReply::default());
         };
-        let addresses = Vec::from_iter(host.map().hosts.values().map(|member| member.address.clone()));
-        let waits = Vec::from_iter(addresses.iter().map(|address| await_map(host, address, version)));
-        drop(timeout(HOSTS_TIMEOUT, join_all(waits)).await);
+        await_maps(host, version).await;
         Ok(BeginRestoreReply {
             id: version,
             replaced,
         })
     }
+}
+
+/// Waits briefly until the hosts that answer have this version of the map.
+pub(super) async fn await_maps(host: &Host, version: u64) {
+    let addresses = Vec::from_iter(host.map().hosts.values().map(|member| member.address.clone()));
+    let waits = Vec::from_iter(addresses.iter().map(|address| await_map(host, address, version)));
+    drop(timeout(HOSTS_TIMEOUT, join_all(waits)).await);
 }
 
 async fn await_map(host: &Host, address: &str, version: u64) -> Option<()> {

@@ -16,18 +16,22 @@ use crate::host::{Host, LocalShard};
 pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part) {
     let own = local.store.limits();
     let limits = [host.limits_wanted(own), host.limits_in_force(own)];
-    let mut long = Vec::new();
+    let (mut long, mut are_admitted) = (Vec::new(), Vec::new());
     part.refuse(|request| {
-        let rejection = rejection_of(host, &limits, request)?;
+        let Some(rejection) = rejection_of(host, local, &limits, request) else {
+            are_admitted.push(true);
+            return None;
+        };
         let reply = from_memory(|| refusal(host, local, request, rejection));
         if reply.is_none() {
+            are_admitted.push(false);
             long.push((request.clone(), rejection));
         }
         reply
     });
     if !long.is_empty() {
-        part.requests
-            .retain(|request| rejection_of(host, &limits, request).is_none());
+        let mut are_admitted = are_admitted.into_iter();
+        part.requests.retain(|_| are_admitted.next() == Some(true));
         host.spawn(refuse_in_turns(
             host.clone(),
             local.clone(),
@@ -38,8 +42,8 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
 }
 
 /// Moves and restores bring data that was stored before, so a lowered limit spares them. It spares markers and locators
-/// too, or an entity with a long id could not be pinned or destroyed.
-fn rejection_of(host: &Host, [limits, in_force]: &[Limits; 2], request: &Decoded) -> Option<Rejection> {
+/// too, or an entity with a long id could not be pinned or destroyed. A stored key can be put again, however long.
+fn rejection_of(host: &Host, local: &LocalShard, [limits, in_force]: &[Limits; 2], request: &Decoded) -> Option<Rejection> {
     // Replicas of release 0.5 would hold a staged chunk to the limit of values.
     if let Some(storage::shard::command::Operation::Put(put)) = request.operation()
         && put.value.len() as u64 > limits.value_bytes_max
@@ -58,9 +62,25 @@ fn rejection_of(host: &Host, [limits, in_force]: &[Limits; 2], request: &Decoded
     let is_spared = entity.is_some_and(|it| it.carries) || closure::restore_id(request).is_some();
     let lowered = if is_spared { limits } else { in_force };
     let is_exempt = |key: &[u8]| entity.is_some() && lowered != limits && entity_limits::is_internal(key);
-    limits
-        .check_lowered(lowered, &is_exempt, mutation, request.encoded()?.len())
-        .err()
+    let bytes = request.encoded()?.len();
+    match limits.check_lowered(lowered, &is_exempt, mutation, bytes) {
+        Err(Rejection::TooLarge(Field::Key, ..)) if lowered.key_bytes_max < limits.key_bytes_max => {
+            let markers = entity.map_or(&[][..], |it| &it.markers[..]);
+            // A write that has guessed the wrong slot must learn that, and try the one with its key.
+            let is_miss = markers.iter().any(|marker| is_stored(local, marker) == Some(false));
+            let is_old = |key: &[u8]| is_miss || is_exempt(key) || is_stored(local, key) != Some(false);
+            let mut any_key = *lowered;
+            any_key.key_bytes_max = limits.key_bytes_max;
+            let of_keys = limits.check_lowered(lowered, &is_old, mutation, bytes).err();
+            of_keys.or_else(|| limits.check_lowered(&any_key, &is_exempt, mutation, bytes).err())
+        }
+        checked => checked.err(),
+    }
+}
+
+/// `None` if only the file of a folded shard can tell.
+fn is_stored(local: &LocalShard, key: &[u8]) -> Option<bool> {
+    from_memory(|| local.store.find_marker(key, u64::MAX))?.ok()
 }
 
 /// For requests whose reads have too many keys to be validated on a runtime thread.
