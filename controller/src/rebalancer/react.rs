@@ -17,7 +17,7 @@ use placement::planner::quorum::{self, Observed, Phases, PlacementCopy, QuorumIn
 use placement::planner::{Counted, Forecast, Mix, Mode, PlannedMove, ServedMix};
 use placement::{
     Command, HostId, HostState, MigrationId, Origin, Proposal, REACTIVE_POLICY, ReadRule, Shard, ShardId,
-    WindowId, Zone,
+    Survival, WindowId, Zone,
 };
 use prost::Message;
 
@@ -159,11 +159,11 @@ impl Rebalancer {
     /// Reacts by the clock, unless windows are driven from outside. Read leases and the account come from the same polls.
     pub(crate) async fn react(self) {
         let (config, profiler) = (&self.term.config().balancer, &self.term.config().profiler);
-        if !config.enabled {
-            return;
-        }
         let interval_ms = REACTION_INTERVAL_MS.min(profiler.real_window_ms() / ROUNDS_PER_WINDOW_MIN);
         let interval = Duration::from_millis(interval_ms).max(INTERVAL_MIN);
+        if !config.enabled {
+            return Box::pin(self.only_account(interval)).await;
+        }
         let (mut memory, mut since_ms) = (PollMemory::default(), self.workload_ms());
         let mut polled = self.term.uptime();
         loop {
@@ -213,6 +213,35 @@ impl Rebalancer {
             })
             .await;
         }
+    }
+
+    /// Without the balancer, it polls only while some shard has the goal `zone`, to name those at risk.
+    async fn only_account(&self, interval: Duration) {
+        let (mut memory, mut polled) = (PollMemory::default(), self.term.uptime());
+        let mut since_ms = self.workload_ms();
+        loop {
+            tokio::time::sleep(interval).await;
+            if !self.has_zone_goal() {
+                memory = PollMemory::default();
+                self.term.published().account = None;
+                continue;
+            }
+            let (poll, now_ms) = (self.poll_accesses(&mut memory).await, self.workload_ms());
+            let span_ms = now_ms.saturating_sub(std::mem::replace(&mut since_ms, now_ms));
+            let span = self.term.uptime().saturating_sub(polled);
+            polled += span;
+            if !poll.spans_ms.is_empty() {
+                let (served, traffic) = (poll.served, poll.traffic);
+                let accounting = move |this: &Self| this.account(&served, traffic, span, span_ms);
+                self.term.off_runtime(self, accounting).await;
+            }
+        }
+    }
+
+    fn has_zone_goal(&self) -> bool {
+        let state = self.term.state();
+        let mut goals = state.data_shards().map(|shard| state.rule_of(shard).survive);
+        goals.any(|goal| goal == Some(Survival::Zone))
     }
 
     fn react_and_relieve(&self, observed: &Observed) -> Result<Vec<Proposal>, BalanceError> {

@@ -145,6 +145,27 @@ async fn the_survival_goal_decides_where_the_quorum_is_and_what_may_be_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shards_at_risk_are_listed_without_the_balancer() {
+    let mut cluster = Cluster::processes(3);
+    for (host, region) in cluster.hosts.iter_mut().zip(["eu", "eu", "us"]) {
+        host.region = region;
+        host.settings.push("balancer.enabled=false".to_owned());
+    }
+    cluster.launch().await;
+    admin(&cluster, &["rules", "set", "--survive", "zone"]);
+    let near = cluster.client_from("z1").await.with_deadline(PATIENCE);
+    let far = cluster.client_from("z3").await.with_deadline(PATIENCE);
+    eventually("the shard is listed", || async {
+        near.put("email/ann", "ann").await.unwrap();
+        far.get("email/ann").await.unwrap();
+        let account = admin(&cluster, &["status"])["balancer"]["account"].take();
+        let is_listed = account["at_risk"][0]["region"] == "eu";
+        is_listed.then_some(()).ok_or(account.to_string())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn logins_outlast_a_region_once_the_advised_prefix_has_its_own_goal() {
     let mut cluster = start(["eu", "eu", "us", "us", "asia", "asia"], 6, 1).await;
     let sh = Shell::new(&cluster.addresses());
