@@ -221,6 +221,10 @@ impl Entity {
                 return Ok(Ok(found));
             }
             attempts += 1;
+            // The first miss may have followed a hint.
+            if attempts > 1 {
+                self.check_stored(budget).await?;
+            }
             budget.sleep(backoff.next().min(budget.left())).await;
         }
         let cause = "the entity was not in the slot that its locator named".to_owned();

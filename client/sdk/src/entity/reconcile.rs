@@ -6,15 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::carry::Carrier;
 use super::layout::{self, ID_BYTES_MAX, KeyKind, Locator, State};
 use super::{Collection, Entity, EntityError};
+use crate::client::misread;
 use crate::error::Failure;
 use crate::proto::action::Act;
-use crate::proto::{Delete, EntityWrite};
+use crate::proto::{Delete, EntityWrite, Get, KeyValue, reply};
+use crate::request::Operation;
+use crate::setback::Refusal;
 use crate::txn::{Attempt, Budget, Contender, Retries, Terms};
 use crate::{Expiry, KeyRange, ReadMode};
 
@@ -186,6 +190,29 @@ impl Collection {
 }
 
 impl Entity {
+    /// For a caller that has missed the entity where its locator led: refuses if no move explains that.
+    pub(super) fn check_stored<'f>(&'f self, budget: &'f Budget) -> BoxFuture<'f, Result<(), Failure>> {
+        Box::pin(async move {
+            let listed = confirmed_pair(budget, self.locator_key()).await?;
+            let Some(locator) = listed.as_ref().and_then(Locator::live) else {
+                return Ok(());
+            };
+            let marker = self.marker(locator.slot).key;
+            if confirmed_pair(budget, marker).await?.is_some()
+                || confirmed_pair(budget, self.locator_key()).await? != listed
+            {
+                return Ok(());
+            }
+            let cause = format!(
+                "the entity {} is listed without its keys, as after a partial restore or a forced recovery. Run \
+                 `godwit backup restore` with --entity, or `godwit collection check {} --repair`",
+                self.name(),
+                self.collection()
+            );
+            Err(Failure::refused(Refusal::Invalid, cause))
+        })
+    }
+
     /// With the locator's state.
     async fn mismatch(&self, attempt: &Attempt, slots: u32) -> Result<Option<(Mismatch, State)>, Failure> {
         let markers = Vec::from_iter((0..slots).map(|slot| attempt.stored(self.marker(slot).key)));
@@ -230,6 +257,19 @@ impl Entity {
                 return Ok(found.map(|(mismatch, _)| Repair { mismatch, set_aside }));
             }
         }
+    }
+}
+
+async fn confirmed_pair(budget: &Budget, key: Bytes) -> Result<Option<KeyValue>, Failure> {
+    let mut client = budget.caller().with_read_mode(ReadMode::Index);
+    client.is_unconfirmed = false;
+    let answer = client
+        .call(Operation::Get(Get { key, revision: 0 }))
+        .run()
+        .await?;
+    match answer.result {
+        reply::Result::Get(found) => Ok(found.pair),
+        _ => Err(misread()),
     }
 }
 

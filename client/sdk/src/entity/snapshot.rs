@@ -29,6 +29,8 @@ impl Entity {
                 return Ok(Some((snapshot, marker.stored_range(&range.start, &range.end))));
             }
             attempts += 1;
+            let checked = self.check_stored(&budget).await;
+            checked.map_err(|failure| self.client.read_failed(failure))?;
         }
         let cause = "the entity was never in the slot that its locator named".to_owned();
         Err(ReadError::Deadline { attempts, cause }.into())

@@ -202,36 +202,47 @@ impl TxEntity {
         }
     }
 
-    /// Finds the entity, at its likeliest slot first.
+    /// Finds the entity for the use of its keys. Nobody could read what is written to one that is listed without its marker.
     pub(super) fn open<'f>(
         attempt: &'f Arc<Attempt>,
         entity: &'f Entity,
         own: u32,
     ) -> BoxFuture<'f, Result<Self, Failure>> {
         Box::pin(async move {
+            let (found, lacks_marker) = Self::find(attempt, entity, own).await?;
+            if lacks_marker {
+                entity.check_stored(&attempt.budget).await?;
+            }
+            Ok(found)
+        })
+    }
+
+    /// Finds the entity, at its likeliest slot first, and tells whether its locator has led to no marker.
+    pub(super) fn find<'f>(
+        attempt: &'f Arc<Attempt>,
+        entity: &'f Entity,
+        own: u32,
+    ) -> BoxFuture<'f, Result<(Self, bool), Failure>> {
+        Box::pin(async move {
             let known = attempt.entities.lock().places.get(&entity.locator_key()).copied();
             if let Some(place) = known {
-                return Ok(Self::at(attempt, entity, place));
+                return Ok((Self::at(attempt, entity, place), false));
             }
             let guess = entity.checked(entity.guess_from(own)).await;
             let marker = attempt.stored(entity.marker(guess.best()).key).await;
             if marker.inspect_err(|_| entity.remember(guess, None))?.is_some() {
-                return Ok(Self::at(
-                    attempt,
-                    entity,
-                    Place {
-                        slot: guess.best(),
-                        exists: true,
-                    },
-                ));
+                let place = Place {
+                    slot: guess.best(),
+                    exists: true,
+                };
+                return Ok((Self::at(attempt, entity, place), false));
             }
             let found = Self::look_up(attempt, entity, own).await?;
             entity.remember(guess, found.is_present().then_some(found.marker.slot));
             // A move relies on its lock on the marker to keep new request ids out of the slot.
-            if found.is_present() {
-                attempt.stored(found.marker.key.clone()).await?;
-            }
-            Ok(found)
+            let lacks_marker =
+                found.is_present() && attempt.stored(found.marker.key.clone()).await?.is_none();
+            Ok((found, lacks_marker))
         })
     }
 

@@ -184,7 +184,7 @@ impl Entity {
             let changing = async {
                 loop {
                     let attempt = retries.begin().await?;
-                    let entity = TxEntity::open(&attempt, self, own).await?;
+                    let entity = TxEntity::find(&attempt, self, own).await?.0;
                     let succeeded = entity.exists();
                     change(&entity);
                     let terms = Terms {
@@ -231,10 +231,11 @@ impl Write<'_> {
                 let entity = TxEntity::look_up(&attempt, self.entity, self.guess.own).await?;
                 let slot = entity.marker.slot;
                 if entity.exists() {
-                    match self.send_to(slot).await? {
-                        Some(result) => return Ok((slot, result)),
-                        None => continue,
+                    if let Some(result) = self.send_to(slot).await? {
+                        return Ok((slot, result));
                     }
+                    self.entity.check_stored(&self.budget).await?;
+                    continue;
                 }
                 entity.write(self.act.clone());
                 match retries.commit(&attempt, entity.record(&self.request_id)).await? {

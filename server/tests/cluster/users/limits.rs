@@ -74,7 +74,10 @@ async fn lowered_limits_spare_what_is_stored() {
         assert_eq!(&values(entity).await, before);
     }
     // This client tries the slot of its own region first.
-    let near = cluster.client_from("z1").await.with_deadline(crate::harness::PATIENCE);
+    let near = cluster
+        .client_from("z1")
+        .await
+        .with_deadline(crate::harness::PATIENCE);
     let moved = near.entity("users", "large").unwrap();
     moved.put(long("key"), "short").await.unwrap();
     let refused = moved.put(long("new"), "short").await.unwrap_err();

@@ -22,6 +22,14 @@ async fn each_mismatch_is_reported_by_a_scrub_and_repaired() {
     ] {
         raw.put(key, value).await.unwrap();
     }
+    let lost = user("lost");
+    for error in [
+        lost.get("k").await.unwrap_err(),
+        lost.put("k", "v").await.unwrap_err(),
+        lost.append("log/", "v").await.unwrap_err(),
+    ] {
+        assert!(error.to_string().contains("listed without its keys"), "{error}");
+    }
     let kinds = |report: &serde_json::Value| {
         let findings = report["findings"].as_array().unwrap().iter();
         Vec::from_iter(findings.map(|it| {

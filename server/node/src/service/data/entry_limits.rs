@@ -43,7 +43,12 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
 
 /// Moves and restores bring data that was stored before, so a lowered limit spares them. It spares markers and locators
 /// too, or an entity with a long id could not be pinned or destroyed. A stored key can be put again, however long.
-fn rejection_of(host: &Host, local: &LocalShard, [limits, in_force]: &[Limits; 2], request: &Decoded) -> Option<Rejection> {
+fn rejection_of(
+    host: &Host,
+    local: &LocalShard,
+    [limits, in_force]: &[Limits; 2],
+    request: &Decoded,
+) -> Option<Rejection> {
     // Replicas of release 0.5 would hold a staged chunk to the limit of values.
     if let Some(storage::shard::command::Operation::Put(put)) = request.operation()
         && put.value.len() as u64 > limits.value_bytes_max
@@ -67,7 +72,9 @@ fn rejection_of(host: &Host, local: &LocalShard, [limits, in_force]: &[Limits; 2
         Err(Rejection::TooLarge(Field::Key, ..)) if lowered.key_bytes_max < limits.key_bytes_max => {
             let markers = entity.map_or(&[][..], |it| &it.markers[..]);
             // A write that has guessed the wrong slot must learn that, and try the one with its key.
-            let is_miss = markers.iter().any(|marker| is_stored(local, marker) == Some(false));
+            let is_miss = markers
+                .iter()
+                .any(|marker| is_stored(local, marker) == Some(false));
             let is_old = |key: &[u8]| is_miss || is_exempt(key) || is_stored(local, key) != Some(false);
             let mut any_key = *lowered;
             any_key.key_bytes_max = limits.key_bytes_max;
