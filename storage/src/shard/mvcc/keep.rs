@@ -7,31 +7,26 @@ use crate::shard::store::ShardStore;
 
 /// The old versions of one shard, with their index entries, beyond which no snapshot is kept.
 const HISTORY_BYTES_MAX: u64 = 512 << 20;
-/// How late the expiry of old versions must be to show an outage, under a new leader and under the same one. A host with
-/// many idle shards is late too.
-const OVERDUE_MS_AFTER_ELECTION: u64 = 3_000;
+/// How late the expiry of old versions must be to show an outage without an election. A host with many idle shards is
+/// late too.
 const OVERDUE_MS: u64 = 120_000;
 
 impl ShardStore {
-    /// The revision that an entry of `term` must keep, because the shard has been unavailable while its history aged.
+    /// The revision that an entry of `term` must keep, because the shard may have been unavailable while its history aged.
     /// That would otherwise expire with the entry, before any watch could catch up.
     pub fn kept_after_outage(&self, term: u64, now_ms: u64) -> Option<u64> {
         let floor = {
             let state = &self.shared.read().state;
-            let overdue_ms = match state.ttl_clock.is_of_term(term) {
-                true => OVERDUE_MS,
-                false => OVERDUE_MS_AFTER_ELECTION,
-            };
-            let is_overdue = |due_ms: u64| due_ms.saturating_add(overdue_ms) < now_ms;
-            if !is_overdue(state.clock_ms) || state.limits.is_keyspace() {
+            let pause_ms = now_ms.saturating_sub(state.clock_ms);
+            if pause_ms <= state.limits.retention_ms / 2 || state.limits.is_keyspace() {
                 return None;
             }
             let floor = state.retention.floor();
             let oldest = state.keys.first_death_above(floor).unwrap_or(floor + 1);
-            state
-                .retention
-                .due_ms(state.clock_ms, oldest)
-                .filter(|due_ms| is_overdue(*due_ms))?;
+            let due_ms = state.retention.due_ms(state.clock_ms, oldest)?;
+            if state.ttl_clock.is_of_term(term) && now_ms < due_ms.saturating_add(OVERDUE_MS) {
+                return None;
+            }
             floor
         };
         self.should_keep(floor, now_ms).then_some(floor)

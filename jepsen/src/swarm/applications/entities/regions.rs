@@ -6,7 +6,7 @@ use std::fmt::Display;
 use anyhow::{Context, ensure};
 use client::entity::layout::{self, KeyKind};
 use client::entity::{Entity, Moved};
-use client::proto::CollectionStatus;
+use client::proto::{CollectionStatus, MoveReplicaRequest, Replica, ShardsRequest, Survive};
 use client::{AdminClient, Client, ClientConfig, KeyRange};
 use futures_util::future::try_join_all;
 
@@ -100,6 +100,44 @@ impl<'a> Regions<'a> {
                 _ => return,
             }
         }
+    }
+
+    /// Under the goal `zone`, moves a second voter of each slot into its region, as the balancer would. The slot is then
+    /// lost with that region.
+    pub(super) async fn gather_quorums(&self) -> anyhow::Result<()> {
+        let admin = AdminClient::new(self.run.config())?;
+        if admin.rules().await?.survive() != Survive::Zone {
+            return Ok(());
+        }
+        let (hosts, shards) = (
+            admin.hosts().await?.hosts,
+            admin.shards(ShardsRequest::default()).await?.shards,
+        );
+        for slot in create_collection(&admin).await?.slots {
+            let own = Vec::from_iter(
+                hosts
+                    .iter()
+                    .filter(|it| it.region == slot.region)
+                    .map(|it| it.host_id),
+            );
+            let start = layout::slot_prefix(COLLECTION, slot.slot);
+            let Some(shard) = shards.iter().find(|shard| shard.start == start) else {
+                continue;
+            };
+            let (near, far): (Vec<&Replica>, Vec<_>) =
+                shard.replicas.iter().partition(|it| own.contains(&it.host_id));
+            let to = own.iter().find(|id| near.len() == 1 && near[0].host_id != **id);
+            if let Some((from, to)) = far.first().zip(to) {
+                let request = MoveReplicaRequest {
+                    shard_id: shard.shard_id,
+                    from_host: from.host_id,
+                    to_host: *to,
+                    reason: "jepsen".to_owned(),
+                };
+                admin.move_replica(request).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Each entity of this part must lie whole in the slot that its locator names.

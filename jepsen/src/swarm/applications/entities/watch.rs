@@ -12,7 +12,7 @@ use client::entity::{
     Change, Collection, CollectionFrom, CollectionWatch, Entity, EntityError, EntityTransaction,
 };
 use client::{Action, Client, Compare, SnapshotToken, WatchError};
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 
 use super::changes::Reader;
 use super::history::text;
@@ -49,7 +49,7 @@ pub(in crate::swarm) async fn work(run: &Run<'_>) {
     let latecomers = Latecomers::new(regions);
     let writing = async {
         let writers = join_all((0..ENTITIES).map(|number| keep_writing(regions, number)));
-        join(writers, keep_moving(regions)).await;
+        join3(writers, keep_moving(regions), keep_gathering(regions)).await;
         run.settle("the copy", async || follower.compare().await).await;
         for reader in &readers {
             run.settle("the changes", async || reader.compare().await).await;
@@ -64,6 +64,13 @@ pub(in crate::swarm) async fn work(run: &Run<'_>) {
         _ = join_all(readers.iter().map(Reader::keep_following)) => {}
     }
     regions.check_layout().await;
+}
+
+async fn keep_gathering(regions: &Regions<'_>) {
+    while regions.run.is_on() {
+        drop(Box::pin(regions.gather_quorums()).await);
+        regions.run.pause(2_000).await;
+    }
 }
 
 async fn keep_moving(regions: &Regions<'_>) {

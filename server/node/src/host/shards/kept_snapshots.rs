@@ -44,6 +44,6 @@ impl LocalShard {
         let kept = self
             .store
             .kept_after_outage(self.group.leading_term()?, self.now_ms(host));
-        kept.filter(|_| host.cluster_version() >= ClusterVersion::GUARANTEES)
+        kept.filter(|_| self.newest_rules(host) >= Rules::V9)
     }
 }
