@@ -1,7 +1,7 @@
 //! Middleware around every service of the host's port, which has each request authorized and metered.
 //!
 //! It reports an expired `grpc-timeout` as `DEADLINE_EXCEEDED`, where tonic would report `CANCELLED`. And it
-//! confines HTTP/1 to the JSON gateway: tonic ignores the content type, so a web page could otherwise make a
+//! confines HTTP/1 to the JSON gateway and `/readyz`: tonic ignores the content type, so a web page could otherwise make a
 //! browser call any gRPC method.
 
 use std::sync::Arc;
@@ -55,7 +55,12 @@ where
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let is_gateway = request.uri().path().starts_with(GATEWAY_PREFIX);
         let is_store = request.uri().path().starts_with(STORE_PREFIX);
-        let is_probe = request.uri().path() == READY_PATH;
+        // Only the metrics' port has the strict checks, and a script must not take these for them.
+        let is_strict = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.contains("strict"));
+        let is_probe = request.uri().path() == READY_PATH && !is_strict;
         if is_probe || request.version() != Version::HTTP_2 && !is_gateway {
             if let Some(connection) = request.extensions().get::<Arc<Connection>>()
                 && connection.is_forbidden_plaintext()
