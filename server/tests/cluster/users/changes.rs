@@ -111,15 +111,14 @@ async fn only_a_compacted_position_is_reset() {
         assert_eq!(take(changes, 1).await, ["m/2=2"]);
     }
 
-    // A restore into the same cluster, and into another.
+    // A restore into the same cluster is a series of changes. Another cluster has none before it.
     let sh = crate::command_line::Shell::new(&cluster.addresses());
     sh.run("g backup create full");
     ann.put("m/2", "3").await.unwrap();
     let before = token(&ann).await;
     sh.run("g backup restore full --into-non-empty");
     let mut restored = ann.changes("m/", Some(before)).await.unwrap();
-    let first = take(&mut restored, 1).await;
-    assert!(first == ["reset"] || first == ["m/2=2"], "{first:?}");
+    assert_eq!(take(&mut restored, 2).await, ["m/1=1", "m/2=2"]);
     cluster.hosts[0].kill();
     let other = crate::harness::Cluster::start(1, 1).await;
     sh.run(&format!(
@@ -200,8 +199,6 @@ async fn a_region_starts_and_resumes_without_the_other() {
     let mut cluster = crate::harness::Cluster::processes(6);
     for (index, host) in cluster.hosts.iter_mut().enumerate() {
         host.region = REGIONS[index / 3];
-        host.settings
-            .retain(|setting| setting != "balancer.enabled=false");
     }
     cluster.launch().await;
     let sh = crate::command_line::Shell::new(&cluster.addresses());
@@ -219,16 +216,16 @@ async fn a_region_starts_and_resumes_without_the_other() {
         entity.pin(Some(REGIONS[region])).await.unwrap();
         readers.push((client, abroad, token(&entity).await));
     }
-    eventually("each slot lies in its region", || async {
+    eventually("each slot's quorum lies in its region", || async {
         let shards = cluster.shards().await;
         for region in 0..2 {
             let start = format!("users/at/00{region}/");
             let shard = shards.iter().find(|it| it.start == start).ok_or("no shard")?;
-            let mut regions = std::collections::BTreeSet::new();
-            for replica in &shard.replicas {
-                regions.insert(cluster.index_of(replica.host_id).await / 3);
+            let mut voters_there = 0;
+            for replica in shard.replicas.iter().filter(|it| it.role == "voter") {
+                voters_there += usize::from(cluster.index_of(replica.host_id).await / 3 == region);
             }
-            if regions.len() > 1 {
+            if voters_there < 2 || shard.migration_id != 0 {
                 return Err(format!("{shard:?}"));
             }
         }
@@ -236,7 +233,7 @@ async fn a_region_starts_and_resumes_without_the_other() {
     })
     .await;
     for (region, (client, abroad, here)) in readers.into_iter().enumerate() {
-        client.refresh_map().await.unwrap();
+        client.with_deadline(PATIENCE).refresh_map().await.unwrap();
         let entity = client.with_deadline(Duration::from_secs(5));
         let entity = entity.entity("users", REGIONS[region]).unwrap();
         let lost = &cluster.hosts[3 * (1 - region)..][..3];
