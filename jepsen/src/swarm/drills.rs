@@ -27,6 +27,9 @@ use crate::workload::EtcdClient;
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 const WRITERS: usize = 3;
+/// Longer than an unused shard of an entity waits for its merge.
+const QUIET_S: u32 = 27;
+const MERGING_S_MAX: u32 = 180;
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 /// A writer does not wait for a lost shard, so that the others get writes too.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,7 +93,26 @@ impl Operator {
         }
     }
 
+    /// Shards that entities have given up merge back for a while, and a forced recovery refuses an interrupted merge.
+    async fn await_lasting_shards(&self) {
+        let (mut known, mut quiet_s) = (Vec::new(), 0);
+        for _ in 0..MERGING_S_MAX {
+            let shards = self.shards().await.unwrap_or_default().into_iter();
+            let epochs =
+                Vec::from_iter(shards.map(|it| (it.shard_id, it.r#gen, it.conf_ver, it.migration_id)));
+            quiet_s = if epochs == known { quiet_s + 1 } else { 0 };
+            if quiet_s == QUIET_S {
+                return;
+            }
+            known = epochs;
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     async fn drill(&self, machines: &impl Machines, disaster: Disaster) -> anyhow::Result<()> {
+        if self.parts.has(Part::EntityShards) {
+            Box::pin(self.await_lasting_shards()).await;
+        }
         // Its replicas must not be the last ones of a shard.
         if let Some(machine) = self.damaged.take() {
             machines.order(Order::Replace, &[machine]).await?;
