@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::Lock;
 use futures_util::StreamExt;
+use futures_util::future::{Either, select};
 use godwit_http::grpc::Messages;
 use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::{Request, Status};
 
 use crate::backend::{Call, Proxy};
@@ -40,9 +41,20 @@ pub(crate) async fn acquire(call: Call, request: LockRequest) -> Result<LockResp
         Some(wait) if wait < left => left,
         _ => left - (left / 10).min(WAIT_MARGIN_MAX),
     };
-    let held = timeout(limit, lock.claim_timed(id, wait))
-        .await
-        .map_err(|_| CallError::StillWaiting)??;
+    let claim = Box::pin(timeout(limit, lock.claim_timed(id, wait)));
+    // A claim that reaches no quorum runs out of time too, and its caller must not take that for a queue.
+    let probe = Box::pin(async {
+        sleep(limit / 4).await;
+        named(&call, &request.name)?.leader().await?;
+        Ok::<(), CallError>(())
+    });
+    let held = match select(claim, probe).await {
+        Either::Left((Ok(held), _)) => held?,
+        Either::Left((Err(_), probe)) => return Err(probe.await.err().unwrap_or(CallError::StillWaiting)),
+        Either::Right((probed, claim)) => claim
+            .await
+            .map_err(|_| probed.err().unwrap_or(CallError::StillWaiting))??,
+    };
     let (token, remaining) = held.unwrap_or_default();
     Ok(LockResponse {
         acquired: held.is_some(),
