@@ -7,6 +7,11 @@ use tokio::time::timeout;
 use crate::backend::Call;
 use crate::error::CallError;
 
+/// What a read reserves for each value of unknown size, and in all. It holds that while it waits for its shard, so more
+/// would let a few slow reads stop their tenant's others.
+const READ_VALUE_BYTES: usize = 16 << 10;
+const READ_BYTES_MAX: usize = 256 << 10;
+
 impl Call {
     /// Runs a read, and repeats it if its result had to be dropped for lack of room.
     pub(crate) async fn read<T, F: Future<Output = Result<T, CallError>>>(
@@ -23,7 +28,7 @@ impl Call {
         count: usize,
         read: impl Fn() -> F,
     ) -> Result<T, CallError> {
-        let mut bytes = expected_bytes(count);
+        let mut bytes = count.saturating_mul(READ_VALUE_BYTES).min(READ_BYTES_MAX);
         loop {
             let mut room = self.account.reserve(Stage::Response, bytes).await?;
             let result = read().await?;
@@ -50,7 +55,7 @@ impl Call {
     }
 }
 
-/// What is reserved for values of unknown size.
+/// What a write reserves for values of unknown size.
 fn expected_bytes(count: usize) -> usize {
     /// The default limit of a value.
     const VALUE_BYTES: usize = 1 << 20;

@@ -134,11 +134,11 @@ async fn reads_of_an_entity_have_room_before_they_have_an_answer() {
     };
     let getting = tokio::spawn(async move { while getter.entity_get(get.clone()).await.is_err() {} });
     let scanning = tokio::spawn(async move { while scanner.entity_scan(scan.clone()).await.is_err() {} });
-    until("both have reserved", || {
+    until("both have reserved, and only a little", || {
         let reserved =
             |name: &str| name.starts_with("godwit_memory_reserved_bytes") && name.contains("response");
         let mut samples = samples(&monitor).into_iter();
-        samples.any(|(name, bytes)| reserved(&name) && bytes > 1_200_000.0)
+        samples.any(|(name, bytes)| reserved(&name) && (270_000.0..300_000.0).contains(&bytes))
     })
     .await;
     getting.abort();
