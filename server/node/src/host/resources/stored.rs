@@ -31,6 +31,8 @@ pub(crate) const SMALL_GROWTH_BYTES: u64 = 32 << 10;
 const SMALL_GROWTH_PART: u64 = 8;
 /// While a holder is at its share, this part of the free memory does not count. Its alarm would come and go otherwise.
 const MARGIN_PART: u64 = 10;
+/// A dip of the free memory that lasts fewer samples makes a deletion wait, and not fail.
+const DIP_SAMPLES: u64 = 30;
 
 /// What a write adds to its holder, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -102,6 +104,8 @@ pub(crate) struct Stored {
     free_bytes: AtomicU64,
     /// The same with the row cache, which gives way in time, but not to a burst.
     claimable_bytes: AtomicU64,
+    /// The most that was claimable in the present period of [`DIP_SAMPLES`], and in the one before, in either order.
+    peak_bytes: [AtomicU64; 2],
     admitted_bytes: AtomicU64,
     /// The holders at their share and their bytes, the largest first.
     full: Mutex<Vec<(String, u64)>>,
@@ -154,7 +158,12 @@ impl Stored {
             .store(alarm_bytes.saturating_sub(used_bytes), Relaxed);
         self.claimable_bytes.store(claimable, Relaxed);
         self.admitted_bytes.store(0, Relaxed);
-        self.samples.fetch_add(1, Relaxed);
+        let sample = self.samples.fetch_add(1, Relaxed);
+        let peak = &self.peak_bytes[(sample / DIP_SAMPLES % 2) as usize];
+        if sample.is_multiple_of(DIP_SAMPLES) {
+            peak.store(0, Relaxed);
+        }
+        peak.fetch_max(self.claimable_bytes().unwrap_or(0), Relaxed);
     }
 
     /// The free memory by which holders are judged; `None` without a limit.
@@ -216,11 +225,15 @@ impl Stored {
         tight.map(|(host, (headroom, _))| (*host, *headroom)).collect()
     }
 
-    /// A share of what is free once the native memtables are saved. Waiting would not help a larger deletion.
+    /// A share of what is free once the native memtables are saved, or was free of late. Waiting would not help a larger
+    /// deletion.
     pub(super) fn deletion_bytes_max(&self) -> u64 {
         let unsaved_bytes = self.native.kept().unsaved_bytes;
         let free = self.claimable_bytes();
-        free.map_or(u64::MAX, |free| Resource::Memory.room(0, free + unsaved_bytes))
+        let peaks = self.peak_bytes.iter().map(|peak| peak.load(Relaxed));
+        free.map_or(u64::MAX, |free| {
+            Resource::Memory.room(0, peaks.fold(free + unsaved_bytes, u64::max))
+        })
     }
 
     /// Sets memory aside for a deletion of native keys, if it and the others together fit into a share of what is free.
@@ -393,6 +406,18 @@ mod tests {
         assert!(!admit(Growth::Write(SMALL_GROWTH_BYTES)) && !admit(Growth::Deletion(512)));
         stored.native_lease_bytes.store(100 * MIB, Relaxed);
         assert!(!admit(Growth::Leases(30)));
+    }
+
+    #[test]
+    fn only_a_lasting_lack_of_memory_makes_a_deletion_too_large() {
+        let stored = stored();
+        let dip = || (0..DIP_SAMPLES).for_each(|_| stored.note_sample(200 * MIB, 197 * MIB, 0));
+        dip();
+        assert_eq!(stored.deletion_bytes_max() / MIB, 33);
+        let name = (ShardId(1), Bytes::from_static(b"k"));
+        assert!(stored.reserve_deletion(HERE, &name, 30 * MIB).is_err());
+        dip();
+        assert!(stored.deletion_bytes_max() < 3 * MIB);
     }
 
     #[test]
