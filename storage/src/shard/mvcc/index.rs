@@ -326,7 +326,7 @@ impl KeyIndex {
         reach: Option<&'a Reach<'a>>,
     ) -> impl Iterator<Item = (Key, u64, Option<Head>)> {
         let revision = revision.min(self.lists.published());
-        // Like all keys that are newer than its revision, a scan passes those that arrive.
+        // A scan of the present passes the keys that arrive.
         guard::allow(self.lists.arrived);
         let mut rest = self.scan_recorded(start, end, order, revision, reach);
         std::iter::from_fn(move || {
@@ -361,15 +361,16 @@ impl KeyIndex {
         let keys = self
             .tombstones
             .skip(&self.keys, start, end, order, revision, reach);
-        let in_memory = keys.filter_map(move |(key, versions)| {
-            let found = versions
-                .stamp_at(revision)
-                .filter(|stamp| stamp.is_live())?
-                .revision();
+        let in_memory = keys.map_while(move |(key, versions)| {
+            let stamp = versions.stamp_at(revision).filter(|stamp| stamp.is_live());
+            let found = stamp.map(|stamp| stamp.revision());
+            let Some(found) = found.filter(|found| *found > base_revision) else {
+                return reach.is_none_or(|reach| reach.passes_absent(key)).then_some(None);
+            };
             let head = Some(*versions.head()).filter(|head| head.mod_revision == found);
-            (found > base_revision).then(|| (key.clone(), found, head))
+            Some(Some((key.clone(), found, head)))
         });
-        let mut in_memory = in_memory.peekable();
+        let mut in_memory = in_memory.flatten().peekable();
         let at_base = self
             .base
             .as_ref()

@@ -2,8 +2,10 @@
 //!
 //! A scan gives up a slice into such a run, and its result is discarded. The rest of the run is walked in slices, which
 //! puts it into the [cache](super::tombstones). Then the read starts again, and jumps over it.
+//!
+//! Keys that did not exist yet at a past revision have no such cache. A read that can resume is *cut* after a slice of them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use super::key::Key;
 use super::read::ReadError;
@@ -22,6 +24,9 @@ pub(crate) struct Reach<'a> {
     /// Deleted keys up to this one do not count, so that a read ends even if the cache has lost their run.
     walked: Option<&'a Key>,
     stop: RefCell<Option<Key>>,
+    /// How many more keys it may pass that memory has only for other revisions; `None`: any number.
+    absent_left: Cell<Option<usize>>,
+    cut: RefCell<Option<Key>>,
 }
 
 impl Reach<'_> {
@@ -40,6 +45,32 @@ impl Reach<'_> {
             }
         }
         *run <= keys_max + OVERLAP_KEYS
+    }
+
+    /// Lets the scan end early, at [`Self::cut`].
+    pub(super) fn allow_cut(&self) {
+        self.absent_left.set(Some(slice::keys_max()));
+    }
+
+    /// Counts a key of which memory has no version for the scan. False: the scan of memory must end before it.
+    pub(super) fn passes_absent(&self, key: &Key) -> bool {
+        let left = self.absent_left.get();
+        self.absent_left.set(left.map(|left| left.saturating_sub(1)));
+        if left == Some(0) && !self.is_beyond_cut(key) {
+            *self.cut.borrow_mut() = Some(key.clone());
+        }
+        left != Some(0)
+    }
+
+    /// The key at which the read must resume.
+    pub(super) fn cut(&self) -> Option<Key> {
+        self.cut.borrow().clone()
+    }
+
+    /// A folded base goes on after the cut, but what it yields from there on is incomplete.
+    pub(super) fn is_beyond_cut(&self, key: &Key) -> bool {
+        let cut = self.cut.borrow();
+        cut.as_ref().is_some_and(|cut| !self.precedes(key, cut))
     }
 
     fn precedes(&self, one: &Key, other: &Key) -> bool {
@@ -72,6 +103,7 @@ impl Shared {
                 };
                 let (_, stop) = self.attempt(order, None, |inner, reach| {
                     let (keys, revision) = (&inner.state.keys, at.unwrap_or(u64::MAX));
+                    reach.allow_cut();
                     let mut live = keys.scan_within(rest.0, rest.1, order, revision, Some(reach));
                     Ok(live.next().is_some())
                 })?;
@@ -94,6 +126,8 @@ impl Shared {
                 order,
                 walked,
                 stop: RefCell::new(None),
+                absent_left: Cell::new(None),
+                cut: RefCell::new(None),
             };
             let result = read(inner, &reach)?;
             Ok((result, reach.stop.into_inner()))

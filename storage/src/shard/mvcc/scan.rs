@@ -83,6 +83,19 @@ enum Selected {
     Row(Located),
 }
 
+/// The keys of a page so far, and their bytes.
+type Taken = (usize, usize);
+
+/// A page without its pairs, and their versions.
+struct Selection {
+    page: ScanPage,
+    versions: Vec<Selected>,
+    /// Present if the page is not full, and goes on at its `next`.
+    unfinished: Option<Taken>,
+    /// Of the shard's range.
+    generation: u64,
+}
+
 impl ScanOrder {
     pub(in crate::shard) fn next<I: DoubleEndedIterator>(self, items: &mut I) -> Option<I::Item> {
         match self {
@@ -123,6 +136,13 @@ impl ScanQuery {
         }
     }
 
+    fn rest_from(&self, next: &Bytes) -> KeyRun {
+        match self.order {
+            ScanOrder::Ascending => KeyRun::new(next, &self.span.end),
+            ScanOrder::Descending => KeyRun::new(&self.span.start, next),
+        }
+    }
+
     fn covered_by(&self, page: &ScanPage) -> KeyRun {
         match (&page.next, self.order) {
             (None, _) => self.span.clone(),
@@ -147,18 +167,49 @@ impl ShardStore {
     /// One page; `None` while a write lock lies in a page of the present.
     pub fn scan_page(&self, query: &ScanQuery) -> Result<Option<ScanPage>, ReadError> {
         let unlocked = self.read_span(query, |inner, reach| {
-            let (page, selected) = select(inner, query, reach)?;
-            let is_locked = query.at.is_none() && inner.state.blocks_read(|| query.covered_by(&page));
+            let first = select(inner, query, reach, (0, 0))?;
+            let is_locked = query.at.is_none() && inner.state.blocks_read(|| query.covered_by(&first.page));
             // A lock beyond the first slice may be gone by the time that a count reaches its key.
             let counts_on = query.content == ScanContent::Count
                 && (query.at.is_some() || !inner.state.blocks_read(|| query.span.clone()));
-            Ok((!is_locked).then_some((page, selected, counts_on)))
+            Ok((!is_locked).then_some((first, counts_on)))
         })?;
-        let filled = unlocked.map(|(page, selected, counts_on)| match counts_on {
-            true => self.count_on(page, query),
-            false => self.fill_page(page, selected, query),
-        });
-        filled.transpose()
+        let Some((first, counts_on)) = unlocked else {
+            return Ok(None);
+        };
+        let all = self.select_on(first, query)?;
+        let page = match counts_on {
+            true => self.count_on(all, query),
+            false => self.fill_page(all.page, all.versions, query),
+        };
+        page.map(Some)
+    }
+
+    fn select_page(&self, query: &ScanQuery) -> Result<Selection, ReadError> {
+        let first = self.read_span(query, |inner, reach| select(inner, query, reach, (0, 0)))?;
+        self.select_on(first, query)
+    }
+
+    /// Completes a page of the past that was cut among newer keys. The lock is released between the slices, and a split
+    /// or merge ends the page.
+    fn select_on(&self, mut all: Selection, query: &ScanQuery) -> Result<Selection, ReadError> {
+        while let Some(taken) = all.unfinished
+            && let Some(next) = &all.page.next
+        {
+            cached::will_block()?;
+            let rest = ScanQuery {
+                span: query.rest_from(next),
+                ..query.clone()
+            };
+            let more = self.read_span(&rest, |inner, reach| select(inner, &rest, reach, taken))?;
+            if more.generation != all.generation {
+                break;
+            }
+            all.versions.extend(more.versions);
+            all.page.count += more.page.count;
+            (all.page.next, all.unfinished) = (more.page.next, more.unfinished);
+        }
+        Ok(all)
     }
 
     fn read_span<T>(
@@ -171,22 +222,21 @@ impl ShardStore {
     }
 
     /// Adds further slices to a count, at its revision. The lock is released between them.
-    fn count_on(&self, mut page: ScanPage, query: &ScanQuery) -> Result<ScanPage, ReadError> {
+    fn count_on(&self, first: Selection, query: &ScanQuery) -> Result<ScanPage, ReadError> {
+        let mut page = first.page;
         while page.count < query.limit as u64
             && let Some(next) = &page.next
         {
             cached::will_block()?;
             let rest = ScanQuery {
-                span: match query.order {
-                    ScanOrder::Ascending => KeyRun::new(next, &query.span.end),
-                    ScanOrder::Descending => KeyRun::new(&query.span.start, next),
-                },
+                span: query.rest_from(next),
                 at: Some(page.revision),
                 limit: query.limit - page.count as usize,
                 ..query.clone()
             };
-            match self.read_span(&rest, |inner, reach| select(inner, &rest, reach)) {
-                Ok((more, _)) => (page.count, page.next) = (page.count + more.count, more.next),
+            match self.select_page(&rest) {
+                Ok(more) if more.generation != first.generation => break,
+                Ok(more) => (page.count, page.next) = (page.count + more.page.count, more.page.next),
                 Err(ReadError::Compacted { .. }) => break,
                 Err(error) => return Err(error),
             }
@@ -211,10 +261,7 @@ impl ShardStore {
                 content: ScanContent::Count,
                 ..query.clone()
             };
-            next = self
-                .read_span(&rest, |inner, reach| select(inner, &rest, reach))?
-                .0
-                .next;
+            next = self.select_page(&rest)?.page.next;
             starts.extend(next.clone());
         }
         Ok(starts)
@@ -236,8 +283,8 @@ impl ShardStore {
             bytes_max,
             ..ScanQuery::of(KeyRun { start, end })
         };
-        let (page, selected) = self.read_span(&query, |inner, reach| select(inner, &query, reach))?;
-        self.fill_page(page, selected, &query)
+        let all = self.select_page(&query)?;
+        self.fill_page(all.page, all.versions, &query)
     }
 
     /// The same at the newest revision, regardless of locks.
@@ -284,31 +331,34 @@ impl ShardStore {
     }
 }
 
-/// A page without its pairs, and their versions.
+/// One slice of a page, after what was taken in those before.
 fn select(
     inner: &Inner,
     query: &ScanQuery,
     reach: &Reach<'_>,
-) -> Result<(ScanPage, Vec<Selected>), ReadError> {
+    (mut taken, mut used): Taken,
+) -> Result<Selection, ReadError> {
     let (start, end) = (&query.span.start, bounds::end(&query.span.end));
     if let Some(at) = query.at {
         inner.check_readable(start, end, at)?;
+        reach.allow_cut();
     }
     let mut page = ScanPage {
         revision: query.at.unwrap_or(inner.state.revision),
         ..ScanPage::default()
     };
-    let (mut selected, mut used) = (Vec::new(), 0);
+    let mut versions = Vec::new();
     let keys = inner
         .state
         .keys
         .scan_within(start, end, query.order, page.revision, Some(reach));
+    let keys = keys.take_while(|(key, ..)| !reach.is_beyond_cut(key));
     let keys = keys.filter(|(key, ..)| !crate::shard::staged::is_hidden(key));
     let limit = match query.content {
         ScanContent::Count => query.limit.min(slice::keys_max()),
         _ => query.limit,
     };
-    for (taken, (key, revision, head)) in keys.enumerate() {
+    for (key, revision, head) in keys {
         let key = &key;
         if taken > SHORT_PAGE_KEYS {
             cached::will_block()?;
@@ -324,11 +374,21 @@ fn select(
         }
         match (query.content, head) {
             (ScanContent::Count, _) => page.count += 1,
-            (ScanContent::Keys, Some(head)) => selected.push(Selected::Key(without_value(key, &head))),
-            _ => selected.push(Selected::Row(inner.locate(key, revision))),
+            (ScanContent::Keys, Some(head)) => versions.push(Selected::Key(without_value(key, &head))),
+            _ => versions.push(Selected::Row(inner.locate(key, revision))),
         }
+        taken += 1;
     }
-    Ok((page, selected))
+    let cut = reach.cut().filter(|_| page.next.is_none());
+    if let Some(cut) = &cut {
+        page.next = Some(query.order.bound(cut));
+    }
+    Ok(Selection {
+        page,
+        versions,
+        unfinished: cut.map(|_| (taken, used)),
+        generation: inner.state.range.r#gen,
+    })
 }
 
 fn without_value(key: &[u8], head: &Head) -> KeyValue {
