@@ -72,6 +72,12 @@ async fn an_empty_queue_keeps_its_order_through_splits_merges_restarts_and_resto
     pass_through(&client, &mut last).await;
 
     let (whole, part) = tokio::join!(Cluster::start(1, 2), Cluster::start(1, 1));
+    // Another tenant's key raises the floor as far as a key can.
+    let foreign = ahead("other/", 36_525);
+    client.put(foreign.clone(), "").await.unwrap();
+    client.delete(foreign).await.unwrap();
+    pass_through(&client, &mut last).await;
+    assert!(last > ahead("q/", 36_524), "{last:?}");
     sh.run("g backup create full");
     for (target, flags) in [(&whole, ""), (&part, "--prefix q/")] {
         let address = &target.hosts[0].address;

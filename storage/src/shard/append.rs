@@ -30,8 +30,11 @@ const PLACEHOLDER: &[u8] = b"~ffffffffffffffff";
 const NUMBERS_PER_MS: u64 = 1 << 16;
 /// Keeps a wrong clock from using up the numbers.
 const CLOCK_MS_MAX: u64 = 1 << 46;
-/// A number from outside counts only if it is at most a hundred years ahead, so that no client can use them up either.
-const AHEAD_MAX: u64 = super::ttl::TTL_MS_MAX * NUMBERS_PER_MS;
+/// A stored key counts only if its number is at most a hundred years ahead, so that no client can use them up either.
+const KEY_AHEAD_MAX: u64 = super::ttl::TTL_MS_MAX * NUMBERS_PER_MS;
+/// The same for another shard's floor. Any key may have raised that to the limit above, and it must still count after
+/// further appends, with the gap of a restore, and by a slower clock.
+const FLOOR_AHEAD_MAX: u64 = 2 * KEY_AHEAD_MAX;
 /// What a forced recovery skips: about a minute of the clock.
 const LOST_NUMBERS: u64 = 1 << 32;
 
@@ -156,13 +159,15 @@ impl State {
 
     /// A move, a restore or an import brings appended keys as ordinary puts.
     pub(super) fn note_stored_key(&mut self, key: &[u8]) {
-        if let Some(number) = number_in(key) {
+        if let Some(number) = number_in(key)
+            && number <= self.clock_number() + KEY_AHEAD_MAX
+        {
             self.raise_append_floor(number);
         }
     }
 
     pub(super) fn raise_append_floor(&mut self, number: u64) {
-        if self.rules >= Rules::V9 && number <= self.clock_number() + AHEAD_MAX {
+        if self.rules >= Rules::V9 && number <= self.clock_number() + FLOOR_AHEAD_MAX {
             self.append_floor = self.append_floor.max(number);
         }
     }
