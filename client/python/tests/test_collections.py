@@ -24,8 +24,8 @@ from godwit import (
     Scope,
     Transaction,
 )
-from godwit.testing import DevCluster
-from support import TIMEOUT_S, Proxy, two_regions
+from godwit.testing import DevCluster, dev_cluster
+from support import TIMEOUT_S, Proxy, eventually, kill, two_regions
 
 MODELING_PAGE = Path(__file__).parents[3] / "docs/guide/modeling.md"
 # Neighbours, and the ends of the key space.
@@ -237,3 +237,15 @@ def test_random_transactions_match_a_model(db: Client, seed: int) -> None:
         assert stored == [model.values for model in models], number
         # A key that is put and deleted again does not create its entity.
         assert models[1].exists or entity.locate() is None, number
+
+
+def test_a_watch_begins_without_a_lost_region_and_names_it(tmp_path: Path) -> None:
+    with dev_cluster(tmp_path, "--regions=3", "--hosts=3") as cluster:
+        cluster.run("admin", "rules", "set", "--survive=zone", "--replication-factor=1")
+        cluster.run("collection", "create", "users")
+        eventually(lambda: "ready" in cluster.run("collection", "list"))
+        kill(cluster, cluster.endpoints[2])
+        with Client(cluster.endpoints[:1], timeout=TIMEOUT_S) as db, db.collection("users").watch() as watch:
+            db.entity("users", "ann").put("k", "v")
+            assert read(watch, 1) == [("ann", b"k", b"v")]
+            assert [(gap.region, gap.start, gap.end) for gap in watch.lacking] == [("ap", b"", b"")]
