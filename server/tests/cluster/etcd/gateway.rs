@@ -221,8 +221,14 @@ async fn sizes_nesting_and_connections_are_bounded() {
     assert_eq!(contents(&client).await.0, 1);
     tokio::try_join!(client.call(puts(128)), client.call(nested(32))).unwrap();
 
-    let held = [(); 20].map(|()| TcpStream::connect(&served.addresses[0]).unwrap());
-    assert_eq!(http(&served.addresses[0], "GET /version", "").unwrap().0, 429);
+    let held = [(); 20].map(|()| {
+        let (mut stream, mut status) = (TcpStream::connect(&served.addresses[0]).unwrap(), [0; 12]);
+        let request = "POST /v3/kv/range HTTP/1.1\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.read_exact(&mut status).unwrap();
+        (stream, status)
+    });
+    assert_eq!((&held[0].1, &held[19].1), (b"HTTP/1.1 200", b"HTTP/1.1 429"));
     assert_eq!(contents(&client).await.0, 3);
     drop(held);
     wait_until_served(&served.client(0)).await;

@@ -278,6 +278,7 @@ impl Check<'_> {
 
     fn put(&mut self, put: &Put) -> Result<(), Rejection> {
         self.pair(&put.key, &put.value)?;
+        self.size(Field::Other, put.append.as_ref().map_or(0, |it| it.receipt.len()))?;
         if put.is_malformed_append() {
             return Err(Rejection::Malformed);
         }
