@@ -197,11 +197,10 @@ impl<'a> Taker<'a> {
         plan: &mut Option<Plan>,
     ) -> Result<Staged, VerbError> {
         let (prober, every) = (capture.prober(), self.follower.args.every);
+        let patience = every.clamp(PATIENCE_MIN, PATIENCE);
+        self.lost = prober.still_lost(&self.lost, patience).await;
         loop {
-            let lost = prober
-                .still_lost(&self.lost, every.clamp(PATIENCE_MIN, PATIENCE))
-                .await;
-            self.lost = lost.clone();
+            let lost = self.lost.clone();
             let outcome = tokio::select! {
                 biased;
                 taken = Box::pin(self.take_without(&lost, capture, plan)) => Ok(taken),
