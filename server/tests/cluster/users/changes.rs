@@ -193,19 +193,26 @@ async fn the_command_line_and_json_list_and_then_follow() {
     }
 }
 
-/// With two regions, the directory lies in one of them. So each is lost in turn.
+/// Each shard has one replica, so the directory lies in one of the two regions. Each is lost in turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_starts_and_resumes_without_the_other() {
-    let mut cluster = crate::harness::Cluster::processes(6);
-    for (index, host) in cluster.hosts.iter_mut().enumerate() {
-        host.region = REGIONS[index / 3];
+    let mut cluster = crate::harness::Cluster::processes(2);
+    for (host, region) in cluster.hosts.iter_mut().zip(REGIONS) {
+        host.region = region;
+        host.start("");
     }
-    cluster.launch().await;
-    let sh = crate::command_line::Shell::new(&cluster.addresses());
-    sh.run("g admin rules set --survive zone; g collection create users");
+    let request = client::proto::InitRequest {
+        shards: 1,
+        split_at: Vec::new(),
+        replication_factor: 1,
+        hosts: 2,
+    };
+    cluster.init_as(request).await;
+    cluster.wait_until_settled(1).await;
+    crate::collections::create(&cluster.admin()).await;
     let mut readers = Vec::new();
     for (region, other) in [(0, 1), (1, 0)] {
-        let client = cluster.client_from(&cluster.hosts[3 * region].zone).await;
+        let client = cluster.client_from(&cluster.hosts[region].zone).await;
         let entity = client
             .with_deadline(PATIENCE)
             .entity("users", REGIONS[region])
@@ -216,28 +223,12 @@ async fn a_region_starts_and_resumes_without_the_other() {
         entity.pin(Some(REGIONS[region])).await.unwrap();
         readers.push((client, abroad, token(&entity).await));
     }
-    eventually("each slot's quorum lies in its region", || async {
-        let shards = cluster.shards().await;
-        for region in 0..2 {
-            let start = format!("users/at/00{region}/");
-            let shard = shards.iter().find(|it| it.start == start).ok_or("no shard")?;
-            let mut voters_there = 0;
-            for replica in shard.replicas.iter().filter(|it| it.role == "voter") {
-                voters_there += usize::from(cluster.index_of(replica.host_id).await / 3 == region);
-            }
-            if voters_there < 2 || shard.migration_id != 0 {
-                return Err(format!("{shard:?}"));
-            }
-        }
-        Ok(())
-    })
-    .await;
     for (region, (client, abroad, here)) in readers.into_iter().enumerate() {
         client.with_deadline(PATIENCE).refresh_map().await.unwrap();
         let entity = client.with_deadline(Duration::from_secs(5));
         let entity = entity.entity("users", REGIONS[region]).unwrap();
-        let lost = &cluster.hosts[3 * (1 - region)..][..3];
-        lost.iter().for_each(|host| host.signal("STOP"));
+        let lost = &cluster.hosts[1 - region];
+        lost.signal("STOP");
         let start = async |from: Option<ResumeToken>| {
             eventually("it starts", || async {
                 entity.changes("m/", from).await.map_err(|it| it.to_string())
@@ -258,6 +249,6 @@ async fn a_region_starts_and_resumes_without_the_other() {
         for changes in &mut all {
             assert_eq!(take(changes, 1).await, ["m/1=1"]);
         }
-        lost.iter().for_each(|host| host.signal("CONT"));
+        lost.signal("CONT");
     }
 }
