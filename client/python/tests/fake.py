@@ -21,8 +21,12 @@ class FakeHost:
         """Calls wait for ever, as on a host without a quorum."""
         self.refuses: set[bytes] = set()
         """Keys whose puts fail."""
+        self.details: list[tuple[str, str, str]] = []
+        """The reason, the advice and `maybe-applied` of the next puts and locks, which fail."""
         self.place = "none"
         """That of a lock's only waiter. It is `proposed` until a later write commits it."""
+        self.grants_ms = 0
+        """If set, each lock is acquired for so long. The host can neither renew nor show one."""
         self.features = ["add", "count", "entities", "large_entities", "passive"]
         """It lacks those of cluster version 9."""
         self.unconfirmed: list[str] = []
@@ -71,8 +75,15 @@ class FakeHost:
         while self.stalls and context.is_active():
             time.sleep(0.01)
 
+    def _fail_if_asked(self, context: grpc.ServicerContext) -> None:
+        if self.details:
+            names = "godwit-reason", "godwit-retry", "godwit-maybe-applied"
+            context.set_trailing_metadata(tuple(zip(names, self.details.pop(0), strict=True)))
+            context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "as asked")
+
     def _put(self, request: pb.PutRequest, context: grpc.ServicerContext) -> bytes:
         self.puts += 1
+        self._fail_if_asked(context)
         self._serve(context)
         if request.key in self.refuses:
             context.abort(grpc.StatusCode.UNAVAILABLE, "no quorum")
@@ -107,6 +118,9 @@ class FakeHost:
         return b""
 
     def _lock(self, request: pb.LockRequest, context: grpc.ServicerContext) -> bytes:
+        self._fail_if_asked(context)
+        if self.grants_ms:
+            return pb.LockResponse(acquired=True, token=7, remaining_ms=self.grants_ms).SerializeToString()
         if request.wait_ms:
             self.place = "proposed"
             while context.is_active():

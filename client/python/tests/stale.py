@@ -1,4 +1,4 @@
-"""A relay to a real host, whose unconfirmed reads come from a home that has been deposed."""
+"""A relay to a real host, at which a first attempt's reads come from a home that has been deposed."""
 
 import functools
 from collections.abc import Callable
@@ -11,11 +11,11 @@ from godwit.store.v1 import store_pb2 as pb
 from support import TIMEOUT_S
 
 SERVICE = "godwit.store.v1.Store"
-METHODS = "Get", "Scan", "EntityGet", "EntityScan", "Txn", "EntityTxn", "Features"
+METHODS = "Get", "Scan", "EntityGet", "EntityScan", "Read", "Commit", "Features"
 
 
 class StaleHost:
-    """Gives each unconfirmed read the answer that it gave to the same request first."""
+    """Gives each `Read` without a ticket the answer that it gave to the same request first."""
 
     def __init__(self, target: str) -> None:
         self.requests: list[Any] = []
@@ -37,11 +37,8 @@ class StaleHost:
         self._channel.close()
 
     def calls(self) -> list[str]:
-        """The methods that were called, with a question mark for an unconfirmed read."""
-        return [
-            request.DESCRIPTOR.name.removesuffix("Request") + "?" * getattr(request, "unconfirmed", False)
-            for request in self.requests
-        ]
+        """The methods that were called. `Turn` is a `Read` that only waits, and `?` marks a stale one."""
+        return [_name(request) + "?" * _may_be_stale(request) for request in self.requests]
 
     def _relay(self, method: str, encoded: bytes, context: grpc.ServicerContext) -> bytes:
         request = getattr(pb, f"{method}Request").FromString(encoded)
@@ -54,7 +51,19 @@ class StaleHost:
         try:
             answer = call(encoded, timeout=TIMEOUT_S)
         except grpc.RpcError as error:
+            context.set_trailing_metadata(tuple(list[Any](error.trailing_metadata())))
             context.abort(error.code(), error.details() or "")
-        if getattr(request, "unconfirmed", False):
+        if _may_be_stale(request):
             self.answers[method, encoded] = answer
         return answer
+
+
+def _name(request: Any) -> str:
+    is_turn = isinstance(request, pb.ReadRequest) and not request.reads
+    return "Turn" if is_turn else str(request.DESCRIPTOR.name.removesuffix("Request"))
+
+
+def _may_be_stale(request: Any) -> bool:
+    if isinstance(request, pb.ReadRequest):
+        return not request.ticket
+    return getattr(request, "unconfirmed", False)

@@ -83,7 +83,7 @@ def test_an_older_host_gets_no_append() -> None:
         with Client(host.endpoint, timeout=TIMEOUT_S) as client:
             with pytest.raises(UnsupportedError, match="append"):
                 client.append("a/", "")
-            with pytest.raises(UnsupportedError, match="append"):
+            with pytest.raises(UnsupportedError, match="commit"):
                 client.transact(lambda tx: tx.append("a/", ""))
     finally:
         host.stop()

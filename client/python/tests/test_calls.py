@@ -206,6 +206,16 @@ def test_tls_and_logins(tmp_path: Path) -> None:
         use(ann, "shop/a")
         use(Credentials.token(ca, token), "shop/a")
         use(Credentials.certificate(ca, certs / "client.root.crt", certs / "client.root.key"), "other")
+        cluster.run(secure, "role", "grant", "shop", "read", "--prefix", "prices/")
+        root = Credentials.certificate(ca, certs / "client.root.crt", certs / "client.root.key")
+        with (
+            Client(cluster.endpoints, credentials=ann, timeout=TIMEOUT_S) as reader,
+            Client(cluster.endpoints, credentials=root, timeout=TIMEOUT_S) as owner,
+        ):
+            # Each attempt meets a change, so the last reads at one instant.
+            reader.transact(lambda tx: (tx.get("prices/a"), owner.add("prices/a"), tx.scan("prices/")))
+            with pytest.raises(godwit.AccessError):
+                reader.transact(lambda tx: tx.put("prices/a", tx.get("prices/a") or ""))
         with pytest.raises(godwit.AccessError):
             use(ann, "other")
         with pytest.raises(godwit.AccessError):

@@ -74,12 +74,12 @@ def test_an_entity_of_32_mb_is_moved_watched_and_destroyed(db: Client, godwit_cl
     assert ann.locate() is None
 
 
-def test_an_entity_beyond_40_mib_stays(db: Client) -> None:
-    ann = db.entity("users", "immovable")
+def test_an_entity_beyond_40_mib_moves(db: Client) -> None:
+    ann = db.entity("users", "giant")
     for key in range(48):
         ann.put(str(key), bytes(900_000))
-    with pytest.raises(PreconditionError, match="MiB"):
-        ann.move_to("eu")
+    ann.move_to("eu")
+    assert (ann.locate(), ann.count()) == (Location("giant", "eu", pinned=False), 48)
 
 
 def test_a_slow_move_is_one_attempt_with_its_own_timeout() -> None:
@@ -181,6 +181,8 @@ def test_a_retried_pin_does_not_undo_a_later_unpin(
 def test_a_plain_read_under_an_entity_says_how_to_name_it(db: Client) -> None:
     with pytest.raises(InvalidError, match="name the entity"):
         db.get("users/ann/cart")
+    with pytest.raises(InvalidError, match="name the entity"):
+        db.transact(lambda tx: tx.get("users/ann/cart"))
     with pytest.raises(InvalidError, match="name the entity"), db.watch(prefix="users/ann/"):
         pass
 
@@ -249,6 +251,36 @@ def test_deleted_keys_are_not_read_and_do_not_conflict(db: Client, other: Client
     db.transact(replace)
     assert seen == [(None, {b"b": b"1"})]
     assert [pair.key for pair in db.entity("users", "replaced").scan()] == [b"b"]
+
+
+def test_a_write_after_a_destruction_keeps_the_region_and_the_pin(db: Client) -> None:
+    def replace(tx: Transaction) -> None:
+        user = tx.entity("users", "kept")
+        user.destroy()
+        user.put("new", "")
+
+    ann = db.entity("users", "kept")
+    ann.put("old", "")
+    ann.pin("eu")
+    db.transact(replace)
+    assert ([pair.key for pair in ann.scan()], ann.locate()) == (
+        [b"new"],
+        Location("kept", "eu", pinned=True),
+    )
+
+
+def test_entities_begin_at_the_origin(db: Client, godwit_cluster: DevCluster) -> None:
+    with Client(godwit_cluster.endpoints[0], timeout=TIMEOUT_S, origin="eu") as client:
+        client.with_user("ann").entity("users", "origin-1").put("a", "")
+        client.transact(lambda tx: tx.entity("users", "origin-2").put("a", ""))
+    assert [location.region for location in db.entities("users")] == ["eu", "eu"]
+    with Client(godwit_cluster.endpoints, timeout=TIMEOUT_S, origin="mars") as client:
+        with pytest.raises(InvalidError, match="mars"):
+            client.get("a")
+        with pytest.raises(InvalidError, match="mars"), client.watch("a"):
+            pass
+    with pytest.raises(ValueError, match="origin"):
+        Client(godwit_cluster.endpoints, origin="eu\n")
 
 
 def test_passive_calls_move_no_entity(db: Client, godwit_cluster: DevCluster) -> None:

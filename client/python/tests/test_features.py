@@ -49,3 +49,11 @@ def test_a_call_asks_a_host_at_version_8_once(host: FakeHost) -> None:
         client.entity("users", "ann").create()
         client.put("a", "")
     assert host.listings == 1
+
+
+def test_an_origin_and_a_cache_need_their_features(host: FakeHost) -> None:
+    with Client(host.endpoint, origin="eu") as client, pytest.raises(UnsupportedError, match="origin"):
+        client.put("a", "")
+    with Client(host.endpoint) as client, pytest.raises(UnsupportedError, match="streams"), client.cache("a"):
+        pass
+    assert host.puts == 0

@@ -1,7 +1,6 @@
 """A transaction's reads: several at once, and stale ones, which must never decide its outcome."""
 
 import asyncio
-import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -12,6 +11,7 @@ import pytest
 
 import round_trips
 from godwit import (
+    AccessError,
     AsyncClient,
     AsyncTransaction,
     Client,
@@ -136,7 +136,7 @@ def test_a_stale_writer_commits_nothing(host: StaleHost, stale: Client, space: S
     space.keys.put("a", "new")
     stale.transact(copy)
     assert (seen, [pair.key for pair in space.keys.scan("saw")]) == ([b"old", b"new"], [b"saw new"])
-    assert all(call.endswith("?") for call in host.calls() if "Get" in call)
+    assert host.calls()[2:] == ["Read?", "Commit", "Turn", "Read", "Commit"]
 
 
 @pytest.mark.parametrize("first", [None, b"0"])
@@ -222,7 +222,7 @@ def test_a_commit_is_not_refused_for_a_stale_value(db: Client, stale: Client) ->
 
 def test_a_commit_that_may_be_applied_is_not_repeated(db: Client, host: StaleHost, stale: Client) -> None:
     def fail(request: Any, context: grpc.ServicerContext) -> None:
-        if isinstance(request, pb.TxnRequest) and codes:
+        if isinstance(request, pb.CommitRequest) and codes:
             db.add("a")
             context.abort(codes.pop(), "the commit failed")
 
@@ -230,7 +230,7 @@ def test_a_commit_that_may_be_applied_is_not_repeated(db: Client, host: StaleHos
     host.before = fail
     with pytest.raises(InvalidError) as raised:
         stale.transact(lambda tx: tx.put("b", tx.get("a") or ""))
-    assert (raised.value.maybe_applied, host.calls()) == (True, ["Get?", "Txn", "Txn"])
+    assert (raised.value.maybe_applied, host.calls()) == (True, ["Read?", "Commit", "Commit"])
 
 
 def test_a_stale_read_loses_no_lock(db: Client, stale: Client) -> None:
@@ -241,30 +241,38 @@ def test_a_stale_read_loses_no_lock(db: Client, stale: Client) -> None:
 
 
 @pytest.mark.parametrize("read", ["scan", "count"])
-def test_an_unreadable_stale_snapshot_is_replaced(
-    db: Client, host: StaleHost, stale: Client, read: str
+def test_a_read_outlasts_the_compaction_of_its_instant(
+    db: Client, stale: Client, godwit_cluster: DevCluster, read: str
 ) -> None:
-    def compact(request: Any, context: grpc.ServicerContext) -> None:
-        if getattr(request, "unconfirmed", False):
-            context.abort(grpc.StatusCode.OUT_OF_RANGE, "compacted")
+    def look(tx: Transaction) -> object:
+        if len(seen) == 2:  # This attempt was to read at an earlier instant.
+            godwit_cluster.run("kv", "compact", "a", str(db.put("a2", "")))
+        seen.append(READS[read](tx))
+        if len(seen) <= 2:
+            db.put(f"a{len(seen) + 2}", "")
+            db.delete("a")
+        return seen[-1], tx.get("z")
 
-    host.before = compact
+    seen: list[object] = []
     db.put("a", "")
-    assert stale.transact(READS[read]) == db.transact(READS[read])
+    assert stale.transact(look) == (db.transact(READS[read]), None)
+    assert len(seen) >= 3
 
 
 def test_nothing_is_returned_without_its_validation(db: Client, host: StaleHost, stale: Client) -> None:
     def fail(request: Any, context: grpc.ServicerContext) -> None:
-        if isinstance(request, pb.TxnRequest):
+        if isinstance(request, pb.CommitRequest):
             context.abort(code, "no validation")
 
     stale.transact(READS["get"])
     db.put("a", "new")
     host.before, code = fail, grpc.StatusCode.PERMISSION_DENIED
-    assert stale.transact(READS["get"]) == b"new"
+    with pytest.raises(AccessError):
+        stale.transact(READS["get"])
     code = grpc.StatusCode.UNAVAILABLE
-    with Client(host.endpoint, timeout=1) as impatient, pytest.raises(UnavailableError):
+    with Client(host.endpoint, timeout=1) as impatient, pytest.raises(UnavailableError) as raised:
         impatient.transact(READS["get"])
+    assert not raised.value.maybe_applied
 
 
 def test_a_single_read_outlasts_changes_and_the_timeout(db: Client, host: StaleHost) -> None:
@@ -276,7 +284,7 @@ def test_a_single_read_outlasts_changes_and_the_timeout(db: Client, host: StaleH
     with Client(host.endpoint, timeout=3) as impatient:
         deadline = time.monotonic() + 3.1
         impatient.transact(look)
-    assert [*dict.fromkeys(host.calls())] == ["Scan?", "Txn", "Scan"]
+    assert [*dict.fromkeys(host.calls())] == ["Read?", "Commit", "Turn", "Read"]
 
 
 def test_only_transactions_skip_the_quorum(db: Client, host: StaleHost, stale: Client) -> None:
@@ -290,7 +298,20 @@ def test_only_transactions_skip_the_quorum(db: Client, host: StaleHost, stale: C
     stale.transact(look)
     for keys in stale, stale.entity("users", "a"):
         assert (keys.get("a"), [*keys.scan("b")], keys.count("c")) == (None, [], 0)
-    assert host.calls() == [*(f"{call}?" for call in calls), "EntityTxn", *calls]
+    assert host.calls() == [*["Read?"] * 6, "Commit", *calls]
+
+
+def test_no_key_is_fetched_or_written_twice(host: StaleHost, stale: Client, space: Space) -> None:
+    def count(tx: Transaction) -> None:
+        scope = space.within(tx)
+        for number in range(2, 200):
+            scope.add("a")
+            scope.put("b", bytes(100_000))
+            assert scope.get_many(["a", "b"]) == [b"%d" % number, bytes(100_000)]
+
+    space.keys.put("a", "1")
+    stale.transact(count)
+    assert (host.calls(), space.keys.add("a", 0)) == (["Read?", "Commit"], 199)
 
 
 def test_get_many_reads_across_entities_at_once(db: Client, host: StaleHost, stale: Client) -> None:
@@ -305,40 +326,30 @@ def test_get_many_reads_across_entities_at_once(db: Client, host: StaleHost, sta
     db.put("a", "plain")
     db.entity("users", "ann").put("a", "1")
     db.entity("users", "bob").put("a", "bob")
-    together = threading.Barrier(4, timeout=TIMEOUT_S / 4)
-    host.before = lambda request, _: hasattr(request, "key") and together.wait()
     assert stale.transact(look) == [b"plain", b"2", b"bob", b"own", None, b"plain", None]
-    assert sorted(host.calls()) == ["EntityGet?", "EntityGet?", "EntityTxn", "Get?", "Get?"]
-    assert [each.entity for each in host.requests if getattr(each, "passive", False)] == ["users/bob"]
+    read, commit = host.requests
+    assert [each.entity for each in read.reads] == ["", "users/ann", "users/bob", ""]
+    assert read.passive_entities == commit.passive_entities == ["users/bob"]
 
 
 def test_get_many_is_bounded(db: Client, host: StaleHost, stale: Client) -> None:
-    def hold(request: Any, context: grpc.ServicerContext) -> None:
-        if len(host.requests) >= READS_AT_ONCE_MAX and not is_full.is_set():
-            time.sleep(0.2)  # Gives further reads the time to arrive.
-            peaks.append(len(host.requests))
-            is_full.set()
-        is_full.wait(TIMEOUT_S / 4)
-
-    peaks: list[int] = []
-    is_full, host.before = threading.Event(), hold
-    db.put("99", "last")
-    assert stale.transact(lambda tx: tx.get_many(map(str, range(100)))) == [None] * 99 + [b"last"]
-    assert peaks == [READS_AT_ONCE_MAX]
+    db.put("199", "last")
+    assert stale.transact(lambda tx: tx.get_many(map(str, range(200)))) == [None] * 199 + [b"last"]
+    assert [len(each.reads) for each in host.requests[:-1]] == [READS_AT_ONCE_MAX, 200 - READS_AT_ONCE_MAX]
 
 
-def test_a_failed_read_cancels_the_others(db: Client, host: StaleHost, stale: Client) -> None:
-    def hold(request: Any, context: grpc.ServicerContext) -> None:
-        if isinstance(request, pb.GetRequest):
-            context.add_callback(ended.set)
-            begun.set()
-            ended.wait(TIMEOUT_S)
-        begun.wait(TIMEOUT_S)
+def test_get_many_repeats_the_reads_that_did_not_fit(host: StaleHost, stale: Client, space: Space) -> None:
+    values = {key: key.encode() * 900_000 for key in "abcdef"}
+    for key, value in values.items():
+        space.keys.put(key, value)
+    assert stale.transact(lambda tx: space.within(tx).get_many(values)) == [*values.values()]
+    assert host.calls().count("Read?") > 1
 
-    begun, ended, host.before = threading.Event(), threading.Event(), hold
+
+def test_a_failed_read_ends_the_others(db: Client, host: StaleHost, stale: Client) -> None:
     with pytest.raises(PreconditionError, match="no collection"):
         stale.transact(lambda tx: tx.get_many(["a", (tx.entity("unknown", "ann"), "a")]))
-    assert ended.wait(TIMEOUT_S / 4)
+    assert host.calls() == ["Read?"]
 
 
 def test_get_many_refuses_what_is_no_list_of_its_keys(db: Client) -> None:

@@ -52,6 +52,45 @@ def test_timeouts_and_tokens_lose_no_event(db: Client) -> None:
         assert next(resumed).key == b"c"
 
 
+def test_a_token_of_release_0_5_resumes(db: Client, godwit_cluster: DevCluster) -> None:
+    with grpc.insecure_channel(godwit_cluster.endpoints[0], [("grpc.enable_http_proxy", 0)]) as channel:
+        saved = pb.WatchResponse(resume_token=next(StoreStub(channel).Watch(pb.WatchRequest())).resume_token)
+    db.put("a", "")
+    saved.events.add(pair=pb.KeyValue(key=b"z", mod_revision=db.put("z", "")))
+    db.put("z", "later")
+    with db.watch(resume_token=b"\0" + saved.SerializeToString()) as resumed:
+        pairs = [next(resumed).pair for _ in range(2)]
+    assert {(pair.key, pair.value) for pair in pairs if pair} == {(b"a", b""), (b"z", b"later")}
+
+
+def test_the_token_after_each_event_resumes_there(db: Client) -> None:
+    with db.watch(prefix="k") as changes:
+        db.transact(lambda tx: [tx.put(f"k{number:02}", "") for number in range(100)])
+        tokens = {next(changes).key: changes.resume_token for _ in range(100)}
+    assert len(tokens[b"k99"]) < len(tokens[b"k10"])
+    db.put("k", "")
+    for after, expected in (b"k00", b"k01"), (b"k98", b"k99"), (b"k99", b"k"):
+        with db.watch(prefix="k", resume_token=tokens[after]) as resumed:
+            assert next(resumed).key == expected
+
+
+def test_a_cache_whose_load_is_cut_off_starts_anew(
+    db: Client, proxy: Proxy, proxied: Client, pool: ThreadPoolExecutor
+) -> None:
+    def load() -> list[bytes]:
+        with proxied.cache("a") as cache:
+            return list(cache.copy())
+
+    for number in range(8):
+        db.put(f"a{number}", bytes(900_000))
+    proxy.reply_bytes = 4_500_000
+    loading = pool.submit(load)
+    eventually(lambda: proxy.reply_bytes <= 0)
+    db.delete("a0")
+    proxy.down = True
+    assert loading.result() == [b"a%d" % number for number in range(1, 8)]
+
+
 def test_a_watch_resumes_from_another_clients_token(db: Client, godwit_cluster: DevCluster) -> None:
     with grpc.insecure_channel(godwit_cluster.endpoints[0], [("grpc.enable_http_proxy", 0)]) as channel:
         token = next(StoreStub(channel).Watch(pb.WatchRequest())).resume_token
@@ -136,7 +175,7 @@ def test_any_replay_returns_each_event_once() -> None:
         position.record_token(bytes(3))
         sent = bytearray(3)  # The revision of each of three keys, which is also the token.
         highest = [0, 0, 0]
-        for step in rng.choices(["event", "token", "resume", "restart"], [8, 1, 1, 1], k=200):
+        for step in rng.choices(["event", "token", "save", "resume", "restart"], [8, 1, 1, 1, 1], k=200):
             if step == "event":
                 key = rng.randrange(3)
                 sent[key] += 1
@@ -144,11 +183,13 @@ def test_any_replay_returns_each_event_once() -> None:
                 highest[key] = max(highest[key], sent[key])
             elif step == "token":
                 position.record_token(bytes(sent))
+            elif step == "save":
+                position.to_bytes()
             else:
                 position = position if step == "resume" else Position.from_bytes(position.to_bytes())
                 position.rewind()
                 sent = bytearray(position.token)
-            assert position.is_replaying == (list(sent) != highest), seed
+            assert bool(position._expected) == (list(sent) != highest), seed
 
 
 def test_closing_the_client_wakes_a_reader(db: Client, pool: ThreadPoolExecutor) -> None:

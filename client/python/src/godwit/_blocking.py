@@ -244,8 +244,11 @@ class Client:
         credentials: Credentials | None = None,
         timeout: float = DEFAULT_TIMEOUT_S,
         user: str = "",
+        origin: str = "",
     ) -> None:
-        self._client = AsyncClient(endpoints, credentials=credentials, timeout=timeout, user=user)
+        self._client = AsyncClient(
+            endpoints, credentials=credentials, timeout=timeout, user=user, origin=origin
+        )
 
     def with_user(self, user: str) -> Self:
         client = copy.copy(self)

@@ -1,18 +1,13 @@
 """A copy of a prefix in memory: a snapshot, then its changes from one consistent point to the next."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import threading
-from typing import TYPE_CHECKING
 
-from ._errors import ClosedError, GodwitError, OutOfRangeError, UnavailableError
+from ._errors import ClosedError, GodwitError, UnavailableError
+from ._transport import Transport
 from ._types import Event, KeyValue, encode
 from ._watch import ConsistentWatch
-
-if TYPE_CHECKING:
-    from ._client import AsyncClient
 
 RELOAD_DELAY_S = 1
 
@@ -42,19 +37,19 @@ class Cache:
             raise copy.copy(state)  # The original's traceback would grow with each read.
         return state
 
-    async def _follow(self, client: AsyncClient, attempted: asyncio.Event) -> None:
+    async def _follow(self, transport: Transport, attempted: asyncio.Event) -> None:
         while True:
             try:
-                snapshot = await client.snapshot(self._prefix)
-                pairs = {pair.key: pair async for pair in client.scan(self._prefix, snapshot=snapshot)}
-                async with ConsistentWatch(client._transport, self._prefix, snapshot) as points:
-                    self._state = pairs
-                    attempted.set()
+                pairs: dict[bytes, KeyValue] = {}
+                async with ConsistentWatch(transport, self._prefix) as points:
                     async for events in points:
-                        with self._updating:
-                            _apply(pairs, events)
-            except OutOfRangeError:
-                self._state = UnavailableError("the cache missed changes, and is loading again")
+                        if events is not None:
+                            with self._updating:
+                                self._state = _apply(pairs, events)
+                            attempted.set()
+                        elif self._state is pairs:
+                            self._state = UnavailableError("the cache missed changes, and is loading again")
+                            pairs = {}
             except GodwitError as error:
                 self._state = error
             except Exception as error:
@@ -66,14 +61,14 @@ class Cache:
 class Mirror:
     """A cache and the task that updates it, as the `Resource` of a block."""
 
-    def __init__(self, client: AsyncClient, prefix: bytes) -> None:
-        self._client = client
+    def __init__(self, transport: Transport, prefix: bytes) -> None:
+        self._transport = transport
         self._cache = Cache(prefix)
         self._following: asyncio.Task[None] | None = None
 
     async def begin(self) -> Cache:
         attempted = asyncio.Event()
-        self._following = asyncio.create_task(self._cache._follow(self._client, attempted))
+        self._following = asyncio.create_task(self._cache._follow(self._transport, attempted))
         await attempted.wait()
         self._cache._pairs()  # Raises if the first load failed.
         return self._cache
@@ -88,9 +83,10 @@ class Mirror:
         return self._following
 
 
-def _apply(pairs: dict[bytes, KeyValue], events: list[Event]) -> None:
+def _apply(pairs: dict[bytes, KeyValue], events: list[Event]) -> dict[bytes, KeyValue]:
     for event in events:
         if event.pair:
             pairs[event.key] = event.pair
         else:
             pairs.pop(event.key, None)
+    return pairs

@@ -47,6 +47,7 @@ class AsyncClient:
 
     `endpoints` are any hosts, nearest first, as a list or separated by commas. `timeout` bounds a call with
     its retries. `user` names your application's user in the access statistics, and grants nothing.
+    `origin` is this program's zone or region, which entities then follow instead of the called host's.
     """
 
     def __init__(
@@ -56,8 +57,9 @@ class AsyncClient:
         credentials: Credentials | None = None,
         timeout: float = DEFAULT_TIMEOUT_S,
         user: str = "",
+        origin: str = "",
     ) -> None:
-        self._transport = Transport(endpoints, credentials, timeout, user)
+        self._transport = Transport(endpoints, credentials, timeout, user, origin)
 
     def with_user(self, user: str) -> Self:
         """A cheap handle for another `user`. It shares this client's connections, and closes with it."""
@@ -217,7 +219,7 @@ class AsyncClient:
 
     def cache(self, prefix: str | bytes) -> AbstractAsyncContextManager[Cache]:
         """Loads a prefix into memory, and follows its changes during the block."""
-        return AsyncBlock(lambda: Mirror(self, encode(prefix)))
+        return AsyncBlock(lambda: Mirror(self._transport, encode(prefix)))
 
     def lock(
         self,

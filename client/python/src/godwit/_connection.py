@@ -78,10 +78,10 @@ class Connection:
         method: "grpc.UnaryUnaryMultiCallable[Request, T]",
         request: Request,
         timeout: float,
-        user: Metadata = (),
+        caller: Metadata = (),
     ) -> T:
         """Makes one attempt."""
-        call = method.future(request, timeout=timeout, metadata=self._metadata + user)
+        call = method.future(request, timeout=timeout, metadata=self._metadata + caller)
         self.calls.add(call)
         try:
             return await _result(call)

@@ -7,7 +7,6 @@ from contextlib import AbstractAsyncContextManager
 from ._changes import AsyncChanges
 from ._errors import UnknownOutcomeError, UnsupportedError
 from ._paging import pages
-from ._ranges import bounds_of
 from ._stream import AsyncStream, SingleStream
 from ._transport import Transport
 from ._types import (
@@ -16,9 +15,10 @@ from ._types import (
     ReadMode,
     decode_location,
     decode_pair,
-    delete_range_operation,
     encode,
+    key_range,
     read_options,
+    selects,
     ttl_ms,
 )
 from .store.v1 import store_pb2 as pb
@@ -28,7 +28,7 @@ MOVE_TIMEOUT_S = 180.0
 
 
 class AsyncEntity:
-    """The client's methods for the keys of one entity. Storing creates it, in the endpoint's region."""
+    """The client's methods for the keys of one entity. Storing creates it, in the client's region."""
 
     def __init__(self, transport: Transport, collection: str, id: str, *, passive: bool = False) -> None:
         # Formatting would give all users whose id is None the same entity.
@@ -76,10 +76,13 @@ class AsyncEntity:
 
         Returns their number. `UnknownOutcomeError` means that they are removed, and the number was lost.
         """
-        if (bounds := bounds_of(encode(prefix), encode(start), encode(end))) is None:
+        keys = key_range(prefix, start, end)
+        # A host refuses a range without bounds or keys. No key is empty, so none precedes a zero byte.
+        keys.start = keys.start or b"\0"
+        if not selects(keys, max(keys.prefix, keys.start)):
             return 0
         request = pb.EntityTxnRequest(passive=self._passive)
-        request.success.add(entity=self.name, operation=delete_range_operation(*bounds))
+        request.success.add(entity=self.name, operation=pb.Operation(delete_range=keys))
         response = await self._transport.call(lambda stub: stub.EntityTxn, request)
         if response.results_omitted:
             raise UnknownOutcomeError("the keys are deleted, but their number is unknown: a reply was lost")

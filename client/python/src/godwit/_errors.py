@@ -1,6 +1,10 @@
 """Errors, and the gRPC statuses that they stand for."""
 
+from typing import Any
+
 from grpc import RpcError, StatusCode
+
+from .store.v1 import store_pb2 as pb
 
 
 class GodwitError(Exception):
@@ -8,8 +12,12 @@ class GodwitError(Exception):
 
     code: StatusCode | None = None
     """The status of the last attempt, if there was one."""
+    reason: str | None = None
+    """The cause that the host named for it, such as `NO_SPACE`."""
     maybe_applied = False
-    """An attempt of this write went unanswered, so it may have taken effect, or may still do so."""
+    """An attempt of this write has an unknown outcome, so it may have taken effect, or may still do so."""
+    _retry: str | None = None
+    """The host's advice: `no`, `here` or `elsewhere`."""
 
 
 class UnavailableError(GodwitError):
@@ -78,17 +86,29 @@ _BY_CODE: dict[StatusCode, type[GodwitError]] = {
     StatusCode.OUT_OF_RANGE: OutOfRangeError,
     StatusCode.NOT_FOUND: LeaseExpiredError,
 }
+# Those that share a code with errors of another class. Hosts of release 0.5 name no reason.
+_BY_REASON: dict[str | None, type[GodwitError]] = {
+    "LOCK_LOST": LockLostError,
+    "NEEDS_UPGRADE": UnsupportedError,
+    "THROTTLED": UnavailableError,
+}
 
 
 def from_status(status: RpcError) -> GodwitError:
-    return _of(status.code(), status.details())
+    details = dict(list[Any](status.trailing_metadata() or ()))
+    error = _of(status.code(), status.details(), details.get("godwit-reason"), details.get("godwit-retry"))
+    if error.reason:
+        error.maybe_applied = details.get("godwit-maybe-applied") != "false"
+    return error
 
 
-def from_code(number: int, message: str) -> GodwitError:
-    return _of(next((code for code in StatusCode if code.value[0] == number), StatusCode.UNKNOWN), message)
+def from_reply(reply: pb.EntityChangesReply) -> GodwitError:
+    code = next((code for code in StatusCode if code.value[0] == reply.code), StatusCode.UNKNOWN)
+    return _of(code, reply.message, reply.reason or None, reply.retry or None)
 
 
-def _of(code: StatusCode, message: str | None) -> GodwitError:
-    error = _BY_CODE.get(code, GodwitError)(message or f"the host answered {code.name}")
-    error.code = code
+def _of(code: StatusCode, message: str | None, reason: str | None, retry: str | None) -> GodwitError:
+    kind = _BY_REASON.get(reason) or _BY_CODE.get(code, GodwitError)
+    error = kind(message or f"the host answered {code.name}")
+    error.code, error.reason, error._retry = code, reason, retry
     return error

@@ -14,12 +14,19 @@ RETRY_OUTCOMES = "retry_outcomes"
 APPEND = "append"
 ENTITY_CHANGES = "entity_changes"
 READ_MODES = "read_modes"
+COMMIT = "commit"
+STREAMS = "streams"
+ORIGIN = "origin"
 READS = pb.GetRequest, pb.ScanRequest, pb.EntityGetRequest, pb.EntityScanRequest
 
 
 def needed_by(request: Message) -> set[str]:
     if isinstance(request, pb.EntityRequest | pb.EntityMoveRequest) and request.request_id:
         return {VERSION_8, RETRY_OUTCOMES}
+    if isinstance(request, pb.ReadRequest | pb.CommitRequest):
+        return {VERSION_8, COMMIT}
+    if isinstance(request, pb.WatchRequest) and request.from_start:
+        return {VERSION_8, STREAMS}
     if isinstance(request, pb.EntityChangesRequest):
         return {VERSION_8, ENTITY_CHANGES}
     if isinstance(request, READS) and request.HasField("read"):

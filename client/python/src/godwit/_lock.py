@@ -91,8 +91,8 @@ class Hold:
         self._lock._owner = weakref.ref(owner)
         self._transport.locks.add(self._lock)
         self._renewals = asyncio.create_task(self._keep(self._lock))
-        # The time of the host's last renewal is unknown.
-        await self._renew(self._lock)
+        if self._lock._held_until - time.monotonic() < self._ttl / 2:
+            await self._renew(self._lock)
         return self._lock
 
     def loss(self) -> LockLostError | None:
@@ -162,16 +162,24 @@ class Hold:
 async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -> Lock | None:
     deadline = time.monotonic() + wait
 
-    async def attempt(connection: Connection, timeout: float) -> pb.LockResponse | None:
-        request.wait_ms = math.ceil(1_000 * min(max(deadline - time.monotonic(), 0), TIMEOUT_MAX_S))
+    async def attempt(connection: Connection, timeout: float) -> Lock | UnavailableError | None:
+        sent = time.monotonic()
+        request.wait_ms = math.ceil(1_000 * min(max(deadline - sent, 0), TIMEOUT_MAX_S))
         try:
-            return await connection.send(connection.stub.Lock, request, timeout, transport.user)
+            response = await connection.send(connection.stub.Lock, request, timeout, transport.caller)
         except UnavailableError as error:
-            if error.code == StatusCode.DEADLINE_EXCEEDED and request.wait_ms:
-                return None
+            is_queued = error.reason == "STILL_QUEUED" and error._retry == "here"
+            is_silent = error.reason is None and error.code == StatusCode.DEADLINE_EXCEEDED
+            if request.wait_ms and (is_queued or is_silent):
+                return error
             raise
+        # The reply's own delay is unknown, so its time counts from the request.
+        lock = Lock(request.name, response.token)
+        lock._held_until = sent + response.remaining_ms / 1_000
+        return lock if response.acquired else None
 
-    while (response := await transport.retry(attempt, request)) is None:
-        # Waiting and a silent host both end at the deadline. Only the latter makes this call fail over.
-        await transport.call(lambda stub: stub.Leader, pb.LeaderRequest(name=request.name))
-    return Lock(request.name, response.token) if response.acquired else None
+    while isinstance(outcome := await transport.retry(attempt, request), UnavailableError):
+        if outcome.reason is None:
+            # A host of release 0.5 waits until the deadline. Only a silent one makes this call fail over.
+            await transport.call(lambda stub: stub.Leader, pb.LeaderRequest(name=request.name))
+    return outcome

@@ -18,8 +18,6 @@ PAGE_TIME_S = 3.0
 
 class Page(NamedTuple):
     pairs: list[KeyValue]
-    token: bytes
-    """Of the snapshot, or of the entity's state."""
     resume_token: bytes
     """For an entity's `changes`."""
 
@@ -28,20 +26,17 @@ async def pages(
     transport: Transport, request: pb.ScanRequest | pb.EntityScanRequest, limit: int | None
 ) -> AsyncIterator[Page]:
     """Advances `request`."""
-    wanted = _wanted(limit)
+    wanted = pairs_wanted(limit)
     while wanted > 0:
         request.limit = int(min(wanted, PAGE_PAIRS_MAX))
         if isinstance(request, pb.ScanRequest):
             plain = await transport.call(lambda stub: stub.Scan, request)
-            pairs, bound, token, resume_token = plain.pairs, plain.next, plain.snapshot, b""
-            request.snapshot = token
+            pairs, bound, resume_token = plain.pairs, plain.next, b""
         else:
             own = await transport.call(lambda stub: stub.EntityScan, request)
-            pairs, bound, token, resume_token = own.pairs, own.next, own.token, own.resume_token
-        # The first page's token stands for all pages, so none may be older than it.
-        request.unconfirmed = False
+            pairs, bound, resume_token = own.pairs, own.next, own.resume_token
         wanted -= len(pairs)
-        yield Page([decode_pair(pair) for pair in pairs], token, resume_token)
+        yield Page([decode_pair(pair) for pair in pairs], resume_token)
         if not bound:
             return
         if request.reverse:
@@ -56,7 +51,7 @@ async def collection_pages(
     request = pb.CollectionScanRequest(
         collection=collection, start=encode(start), snapshot=snapshot_token(snapshot)
     )
-    wanted, pages = _wanted(limit), 1.0
+    wanted, pages = pairs_wanted(limit), 1.0
     while wanted > 0:
         request.limit, began = int(min(wanted, pages * PAGE_PAIRS_MAX)), time.monotonic()
         page = await transport.call(lambda stub: stub.CollectionScan, request)
@@ -78,7 +73,7 @@ async def location_pages(transport: Transport, collection: str, start: str) -> A
             return
 
 
-def _wanted(limit: int | None) -> float:
+def pairs_wanted(limit: int | None) -> float:
     if limit is not None and limit < 0:
         raise ValueError(f"limit must be at least 0, not {limit}")
     return math.inf if limit is None else limit

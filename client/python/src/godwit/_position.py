@@ -21,6 +21,8 @@ class Position:
         self._received: dict[bytes, int] = {}
         # Each key's last revision from earlier streams, until the current one has repeated it.
         self._expected: dict[bytes, int] = {}
+        # Once it was asked for, each event only extends it.
+        self._encoded: bytearray | None = None
 
     @classmethod
     def from_bytes(cls, encoded: bytes) -> Self:
@@ -40,14 +42,11 @@ class Position:
         return position
 
     def to_bytes(self) -> bytes:
-        saved = pb.WatchResponse(resume_token=self.token)
-        for key, revision in (self._received | self._expected).items():
-            saved.events.add(pair=pb.KeyValue(key=key, mod_revision=revision))
-        return WITH_EVENTS + saved.SerializeToString()
-
-    @property
-    def is_replaying(self) -> bool:
-        return bool(self._expected)
+        if self._encoded is None:
+            returned = (self._received | self._expected).items()
+            start = WITH_EVENTS + pb.WatchResponse(resume_token=self.token).SerializeToString()
+            self._encoded = bytearray().join([start, *(_encode(*each) for each in returned)])
+        return bytes(self._encoded)
 
     def rewind(self) -> None:
         """A new stream starts at `token`."""
@@ -59,8 +58,16 @@ class Position:
         returned = self._expected.get(key, 0)
         if revision >= returned:
             self._expected.pop(key, None)
+        if revision > returned and self._encoded is not None:
+            self._encoded += _encode(key, revision)
         return revision > returned
 
     def record_token(self, token: bytes) -> None:
         if token:
-            self.token, self._received = token, {}
+            self.token, self._received, self._encoded = token, {}, None
+
+
+def _encode(key: bytes, revision: int) -> bytes:
+    """Protobuf merges messages that follow each other."""
+    event = pb.Event(pair=pb.KeyValue(key=key, mod_revision=revision))
+    return pb.WatchResponse(events=[event]).SerializeToString()

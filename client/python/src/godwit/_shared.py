@@ -11,7 +11,7 @@ import queue
 from google.protobuf.message import Message
 
 from ._connection import Connection, Metadata
-from ._errors import InvalidError, UnavailableError, from_code
+from ._errors import InvalidError, UnavailableError, from_reply
 from ._stream import Call, Inbox
 from .store.v1 import store_pb2 as pb
 
@@ -48,7 +48,7 @@ class SharedCall(Inbox):
 
     def deliver(self, reply: pb.EntityChangesReply) -> None:
         if not reply.HasField("response"):
-            self.end(from_code(reply.code, reply.message))
+            self.end(from_reply(reply))
         elif self._queued_bytes >= BEHIND_BYTES_MAX and not self._is_within_batch:
             self.close()
         else:

@@ -1,34 +1,30 @@
-"""Optimistic transactions: the commit is one Txn, which compares each key and range that was read.
+"""The argument of a transaction function. Each read returns a proof, which the commit sends with the writes.
 
-Whatever a read shows the function, even as an exception, must be among the comparisons by then. They compare
-revisions, so a value that was changed back has changed. An absent key has no revision, and only has to be
-absent at the commit: every other read holds at that instant too.
+Whatever a read shows the function, even as an exception, must be among the proofs by then. Hosts apply the
+buffered writes to scans and counts. A get applies them here, so that no key is fetched twice.
 """
 
 from __future__ import annotations
 
-import asyncio
-import functools
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Coroutine, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._entity import AsyncEntity
 from ._errors import LockLostError, OutOfRangeError, PreconditionError, UsageError
 from ._function import Run, during_run
 from ._held import Lock, token_of
-from ._paging import Page, pages
-from ._ranges import Ranges, bounds_of, refuse_swapped
+from ._paging import PAGE_PAIRS_MAX, pairs_wanted
 from ._types import (
     KeyValue,
     Lease,
     decode_pair,
-    delete_range_operation,
     encode,
+    key_range,
     put_request,
     scan_request,
+    selects,
     ttl_ms,
 )
 from .store.v1 import store_pb2 as pb
@@ -36,13 +32,9 @@ from .store.v1 import store_pb2 as pb
 if TYPE_CHECKING:
     from ._client import AsyncClient
 
-T = TypeVar("T")
 Key = TypeVar("Key")
 
-# A secure host takes 128 requests on a connection that has yet to authenticate.
-READS_AT_ONCE_MAX = 64
-# After its prefix, no appended key sorts later.
-LAST_APPENDED = b"~ffffffffffffffff"
+READS_AT_ONCE_MAX = 128
 
 
 class PendingKey:
@@ -62,36 +54,65 @@ class PendingKey:
         return self._key
 
 
+@dataclass
+class Attempt:
+    """What the scopes of one run share."""
+
+    client: AsyncClient
+    run: Run
+    ticket: bytes
+    proofs: list[bytes] = field(default_factory=list)
+    passive: set[str] = field(default_factory=set)
+
+    async def read(self, reads: list[pb.Read], writes: Sequence[pb.Write] = ()) -> Sequence[pb.ReadResult]:
+        """The results of the first reads, and at least one."""
+        request = pb.ReadRequest(
+            reads=reads, writes=writes, ticket=self.ticket, passive_entities=[*self.passive]
+        )
+        response = await self.client._transport.call(lambda stub: stub.Read, request)
+        self.proofs.extend(result.proof for result in response.results)
+        return response.results
+
+    async def fetch(self, keys: Iterable[tuple[AsyncScope, bytes]]) -> None:
+        missing = [(scope, key) for scope, key in dict.fromkeys(keys) if key not in scope._stored]
+        while missing:
+            first = missing[:READS_AT_ONCE_MAX]
+            results = await self.read(
+                [pb.Read(entity=it._name, get=pb.GetRequest(key=key)) for it, key in first]
+            )
+            for (scope, key), result in zip(first, results, strict=False):
+                scope._stored.setdefault(key, decode_pair(result.pairs[0]) if result.pairs else None)
+            del missing[: len(results)]
+
+    async def get(self, keys: list[tuple[AsyncScope, bytes]]) -> list[bytes | None]:
+        await self.fetch((scope, key) for scope, key in keys if not scope._is_replaced(key))
+        return [scope._value(key) for scope, key in keys]
+
+
 class AsyncScope:
     """A transaction's view of the plain keys, or of one entity."""
 
-    def __init__(
-        self, client: AsyncClient, run: Run, entity: AsyncEntity | None, *, unconfirmed: bool
-    ) -> None:
-        self._client = client
-        self._run = run
-        self._unconfirmed = unconfirmed
-        self._entity = entity
-        self._name = entity.name if entity else ""
-        self._reads: dict[bytes, KeyValue | None] = {}
-        self._ranges: list[pb.Unchanged] = []
-        self._writes: dict[bytes, pb.Operation] = {}
-        # The deleted ranges. A write of one of their keys is always a put, and came later.
-        self._deleted = Ranges()
-        self._appends: list[tuple[pb.AppendRequest, PendingKey]] = []
+    def __init__(self, attempt: Attempt, name: str) -> None:
+        self._attempt = attempt
+        self._run = attempt.run
+        self._name = name
+        self._stored: dict[bytes, KeyValue | None] = {}
+        # Appends and deleted ranges. They take effect before the writes of single keys that remain.
+        self._ordered: list[pb.Write] = []
+        self._replacements: dict[bytes, pb.Write] = {}
+        self._adds: dict[bytes, pb.Write] = {}
+        self._appended: list[PendingKey] = []
+        self._is_destroyed = False
 
     @during_run
     async def get(self, key: str | bytes) -> bytes | None:
         """The key's value, with this transaction's writes applied."""
-        write = self._writes.get(encode(key))
-        is_replaced = not write.HasField("add") if write else encode(key) in self._deleted
-        pair = None if is_replaced else await self._read(encode(key))
-        return self._with_write(encode(key), pair.value if pair else None)
+        return (await self._attempt.get([(self, encode(key))]))[0]
 
     @during_run
     async def get_many(self, keys: Iterable[str | bytes]) -> list[bytes | None]:
-        """What `get` returns for each key, in their order. Up to 64 are read at once, in one round trip."""
-        return await _get_all([(self, encode(key)) for key in listed(keys)])
+        """What `get` returns for each key, in their order. Up to 128 are read at once, in one round trip."""
+        return await self._attempt.get([(self, encode(key)) for key in listed(keys)])
 
     @during_run
     async def scan(
@@ -105,40 +126,40 @@ class AsyncScope:
     ) -> dict[bytes, bytes]:
         """Values in key order, with this transaction's writes applied. Inserts by others conflict too."""
         found: dict[bytes, bytes] = {}
-        pieces = self._pieces(prefix, start, end)
-        for keys in reversed(pieces) if reverse else pieces:
-            if len(found) != limit:
-                found |= await self._scan_piece(keys, limit and limit - len(found), reverse=reverse)
+        request, wanted = scan_request(prefix, start, end, reverse=reverse), pairs_wanted(limit)
+        while len(found) < wanted:
+            request.limit = int(min(wanted - len(found), PAGE_PAIRS_MAX))
+            page = await self._select(request)
+            found.update((pair.key, pair.value) for pair in page.pairs)
+            if not page.next:
+                break
+            setattr(request, "end" if reverse else "start", page.next)
         return found
 
     @during_run
     async def count(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
     ) -> int:
-        """The number of values that `scan` would return."""
-        return len(await self.scan(prefix, start=start, end=end))
+        """The number of values that `scan` would return, without fetching them."""
+        request = scan_request(prefix, start, end)
+        request.count_only = True
+        return (await self._select(request)).count
 
     @during_run
     def put(
         self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
     ) -> None:
         """Sets a key at the commit."""
-        self._writes[encode(key)] = pb.Operation(put=put_request(key, value, ttl, lease))
+        self._replace(encode(key), pb.Write(entity=self._name, put=put_request(key, value, ttl, lease)))
+        self._is_destroyed = False
 
     @during_run
     def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> None:
         """Adds to a number at the commit. Unless the function reads the key, others may change it."""
-        request = pb.AddRequest(key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl))
-        # A Txn may write each key only once.
-        earlier = self._writes.get(request.key)
-        if earlier is None and request.key not in self._deleted:
-            self._writes[request.key] = pb.Operation(add=request)
-        elif earlier and earlier.HasField("add"):
-            earlier.add.delta += delta
-        elif earlier and earlier.HasField("put"):
-            earlier.put.value = _sum(earlier.put.value, delta)
-        else:
-            self.put(key, str(delta), ttl=ttl)
+        add = pb.AddRequest(key=encode(key), ttl_ms=ttl_ms(ttl))
+        write = self._adds.get(add.key) or pb.Write(entity=self._name, add=add)
+        write.add.delta += delta
+        self._adds[add.key], self._is_destroyed = write, False
 
     @during_run
     def append(self, prefix: str | bytes, value: str | bytes, *, ttl: float | None = None) -> PendingKey:
@@ -146,164 +167,65 @@ class AsyncScope:
         if not prefix:
             raise ValueError("an append needs a prefix")
         request = pb.AppendRequest(prefix=encode(prefix), value=encode(value), ttl_ms=ttl_ms(ttl))
-        self._appends.append((request, pending := PendingKey()))
+        self._ordered.append(pb.Write(entity=self._name, append=request))
+        self._appended.append(pending := PendingKey())
+        self._is_destroyed = False
         return pending
 
     @during_run
     def delete(self, key: str | bytes) -> None:
         """Removes a key at the commit."""
-        if encode(key) in self._deleted:
-            self._writes.pop(encode(key), None)
-        else:
-            self._writes[encode(key)] = pb.Operation(delete=pb.DeleteRequest(key=encode(key)))
+        self._replace(encode(key), pb.Write(entity=self._name, delete=pb.DeleteRequest(key=encode(key))))
 
     @during_run
     def delete_range(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
     ) -> None:
         """Removes the keys that `scan` would select, at the commit. Others may change them until then."""
-        bounds = bounds_of(encode(prefix), encode(start), encode(end))
-        if bounds == (b"", b"") and not self._entity:
+        keys = key_range(prefix, start, end)
+        if not (self._name or keys.prefix or keys.start or keys.end):
             raise ValueError("delete_range of plain keys needs a prefix, a start or an end")
-        if bounds:
-            self._deleted.add(*bounds)
-            keys = pb.Unchanged(start=bounds[0], end=bounds[1])
-            self._writes = {key: write for key, write in self._writes.items() if not _contains(keys, key)}
-            self._appends = [it for it in self._appends if not _contains(keys, it[0].prefix + LAST_APPENDED)]
+        self._ordered.append(pb.Write(entity=self._name, delete_range=keys))
+        self._replacements = {key: it for key, it in self._replacements.items() if not selects(keys, key)}
+        self._adds = {key: it for key, it in self._adds.items() if not selects(keys, key)}
 
-    def _pieces(self, prefix: str | bytes, start: str | bytes, end: str | bytes) -> list[pb.Unchanged]:
-        """The selected keys in ascending parts, each wholly deleted or not at all. None is empty."""
-        refuse_swapped(encode(start), encode(end))
-        cut = self._deleted.cut(encode(start), encode(end))
-        pieces = (pb.Unchanged(prefix=encode(prefix), start=low, end=high) for low, high in cut)
-        return [keys for keys in pieces if _contains(keys, max(keys.prefix, keys.start))]
+    def _replace(self, key: bytes, write: pb.Write) -> None:
+        self._replacements[key] = write
+        self._adds.pop(key, None)
 
-    async def _scan_piece(
-        self, keys: pb.Unchanged, limit: int | None, *, reverse: bool
-    ) -> dict[bytes, bytes]:
-        written = [key for key in self._writes if _contains(keys, key)]
-        wanted = limit + len(written) if limit and limit > 0 else limit
-        read: list[Page] = []
-        if keys.start not in self._deleted:
-            read = await self._read_range(functools.partial(self._pages, keys, wanted, reverse=reverse))
-        # Before the writes are applied, since an add to a stale value can raise an error.
-        if read:
-            keys.snapshot = read[0].token
-            self._ranges.append(keys)
-        stored = {pair.key: pair.value for page in read for pair in page.pairs}
-        found: list[tuple[bytes, bytes]] = []
-        for key in sorted({*stored, *written}, reverse=reverse):
-            if len(found) != limit and (value := self._with_write(key, stored.get(key))) is not None:
-                found.append((key, value))
-        # Keys beyond the limit may change.
-        if len(found) == limit and reverse:
-            keys.start = found[-1][0]
-        elif len(found) == limit:
-            keys.end = found[-1][0] + b"\0"
-        return dict(found)
+    def _ranges(self) -> list[pb.Write]:
+        return [write for write in self._ordered if write.HasField("delete_range")]
 
-    async def _pages(
-        self, keys: pb.Unchanged, limit: int | None, *, reverse: bool, unconfirmed: bool
-    ) -> list[Page]:
-        request: pb.ScanRequest | pb.EntityScanRequest
-        if self._entity:
-            request = self._entity._scan_request(keys.prefix, keys.start, keys.end, reverse=reverse)
+    def _is_replaced(self, key: bytes) -> bool:
+        return key in self._replacements or any(selects(it.delete_range, key) for it in self._ranges())
+
+    def _value(self, key: bytes) -> bytes | None:
+        if write := self._replacements.get(key):
+            value = write.put.value if write.HasField("put") else None
         else:
-            request = scan_request(keys.prefix, keys.start, keys.end, reverse=reverse)
-            request.return_snapshot = True
-        request.unconfirmed = unconfirmed
-        return [page async for page in pages(self._client._transport, request, limit)]
+            pair = None if self._is_replaced(key) else self._stored[key]
+            value = pair.value if pair else None
+        return _sum(value, self._adds[key].add.delta) if key in self._adds else value
 
-    async def _read_range(self, read: Callable[..., Awaitable[T]]) -> T:
-        if self._unconfirmed:
-            # A stale snapshot can be unreadable. That error leaves nothing to compare.
-            with suppress(OutOfRangeError):
-                return await read(unconfirmed=True)
-        return await read(unconfirmed=False)
+    async def _select(self, scan: pb.ScanRequest) -> pb.ReadResult:
+        within = (it for key, it in (*self._replacements.items(), *self._adds.items()) if selects(scan, key))
+        return (
+            await self._attempt.read([pb.Read(entity=self._name, scan=scan)], [*self._ranges(), *within])
+        )[0]
 
-    def _with_write(self, key: bytes, stored: bytes | None) -> bytes | None:
-        if (write := self._writes.get(key)) is None:
-            return None if key in self._deleted else stored
-        if write.HasField("add"):
-            return _sum(b"0" if stored is None else stored, write.add.delta)
-        return write.put.value if write.HasField("put") else None
-
-    async def _read(self, key: bytes) -> KeyValue | None:
-        if key not in self._reads:
-            # Concurrent reads of a key must all return the version that is validated.
-            self._reads.setdefault(key, await self._fetch(key))
-        return self._reads[key]
-
-    async def _fetch(self, key: bytes) -> KeyValue | None:
-        found: pb.GetResponse | pb.EntityGetResponse
-        if self._entity:
-            own = pb.EntityGetRequest(
-                entity=self._name, key=key, passive=self._entity._passive, unconfirmed=self._unconfirmed
-            )
-            found = await self._client._transport.call(lambda stub: stub.EntityGet, own)
-        else:
-            plain = pb.GetRequest(key=key, unconfirmed=self._unconfirmed)
-            found = await self._client._transport.call(lambda stub: stub.Get, plain)
-        return decode_pair(found.pair) if found.HasField("pair") else None
-
-    def _compares(self) -> Iterator[pb.EntityCompare]:
-        """Comparisons that hold while nothing that was read has changed."""
-        compare = functools.partial(pb.EntityCompare, entity=self._name)
-        for key, pair in self._reads.items():
-            if pair is None:
-                yield compare(compare=pb.Compare(key=key, exists=False))
-            elif self._entity:
-                yield compare(unchanged=pb.EntityUnchanged(key=key, token=pair.token))
-            else:
-                yield compare(compare=pb.Compare(key=key, mod_revision=pair.mod_revision))
-        for keys in self._ranges:
-            if self._entity:
-                own = pb.EntityUnchanged(
-                    token=keys.snapshot, prefix=keys.prefix, start=keys.start, end=keys.end
-                )
-                yield compare(unchanged=own)
-            else:
-                yield compare(compare=pb.Compare(unchanged=keys))
-
-    def _add_writes(self, request: pb.EntityTxnRequest) -> None:
-        # A Txn may change each key only once.
-        deletions = (delete_range_operation(*bounds) for bounds in self._deleted.without(self._writes))
-        appends = (pb.Operation(append=append) for append, _ in self._appends)
-        for write in *deletions, *self._writes.values(), *appends:
-            request.success.add(entity=self._name, operation=write)
-
-    def _discard_writes(self) -> None:
-        self._writes, self._deleted, self._appends = {}, Ranges(), []
+    def _writes(self) -> list[pb.Write]:
+        destruction = [pb.Write(entity=self._name, destroy=True)] * self._is_destroyed
+        return [*self._ordered, *self._replacements.values(), *self._adds.values(), *destruction]
 
 
 class AsyncEntityScope(AsyncScope):
     """A transaction's view of one entity."""
-
-    _entity: AsyncEntity
-    _is_destroyed = False
 
     @during_run
     def destroy(self) -> None:
         """Removes the entity with its keys at the commit. After a later put, add or append, only those go."""
         self.delete_range()
         self._is_destroyed = True
-
-    @during_run
-    def put(
-        self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
-    ) -> None:
-        super().put(key, value, ttl=ttl, lease=lease)
-        self._is_destroyed = False
-
-    def _add_writes(self, request: pb.EntityTxnRequest) -> None:
-        if self._is_destroyed and not self._appends:
-            request.destroy.append(self._name)
-        else:
-            super()._add_writes(request)
-
-    def _discard_writes(self) -> None:
-        super()._discard_writes()
-        self._is_destroyed = False
 
 
 class AsyncTransaction(AsyncScope):
@@ -312,8 +234,8 @@ class AsyncTransaction(AsyncScope):
     From then on, each method raises `UsageError`, and so does each method of its entities.
     """
 
-    def __init__(self, client: AsyncClient, run: Run, *, unconfirmed: bool) -> None:
-        super().__init__(client, run, None, unconfirmed=unconfirmed)
+    def __init__(self, attempt: Attempt) -> None:
+        super().__init__(attempt, "")
         self._unchecked_locks: list[Lock] = []
         self._entities: dict[str, AsyncEntityScope] = {}
 
@@ -323,12 +245,10 @@ class AsyncTransaction(AsyncScope):
 
         After a call with `passive`, the entity's further reads and the commit do not count as its uses.
         """
-        entity = self._client.entity(collection, id, passive=passive)
-        new = AsyncEntityScope(self._client, self._run, entity, unconfirmed=self._unconfirmed)
-        scope = self._entities.setdefault(entity.name, new)
+        name = self._attempt.client.entity(collection, id).name
         if passive:
-            scope._entity = entity
-        return scope
+            self._attempt.passive.add(name)
+        return self._entities.setdefault(name, AsyncEntityScope(self._attempt, name))
 
     @during_run
     async def get_many(
@@ -336,21 +256,13 @@ class AsyncTransaction(AsyncScope):
     ) -> list[bytes | None]:
         """What `get` returns for each plain key or pair `(tx.entity(...), key)`, in their order.
 
-        Up to 64 are read at once, in one round trip.
+        Up to 128 are read at once, in one round trip.
         """
         reads = [key if isinstance(key, tuple) else (self, key) for key in listed(keys)]
-        scopes = self._scopes()
-        # The commit would not compare the reads of another transaction's scope.
-        if any(scope not in scopes for scope, _ in reads):
+        # The commit would not validate the reads of another transaction's scope.
+        if any(getattr(scope, "_attempt", None) is not self._attempt for scope, _ in reads):
             raise ValueError("a pair must begin with a result of this transaction's `entity`")
-        return await _get_all([(scope, encode(key)) for scope, key in reads])
-
-    @during_run
-    async def count(
-        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
-    ) -> int:
-        """The number of values that `scan` would return, without fetching them."""
-        return sum([await self._count_piece(keys) for keys in self._pieces(prefix, start, end)])
+        return await self._attempt.get([(scope, encode(key)) for scope, key in reads])
 
     @during_run
     def require(self, lock: Lock) -> Coroutine[Any, Any, None]:
@@ -362,12 +274,12 @@ class AsyncTransaction(AsyncScope):
     @during_run
     async def _check_lock(self, lock: Lock) -> None:
         try:
-            pair = await self._read(lock.key)
+            await self._attempt.fetch([(self, lock.key)])
         finally:
             self._unchecked_locks.remove(lock)
-        if token_of(pair) != lock.token:
+        if token_of(self._stored[lock.key]) != lock.token:
             # That read may be stale, which must not cost a lock that is still held.
-            lock._note_holder(token_of(await self._client.get(lock.key)))
+            lock._note_holder(token_of(await self._attempt.client.get(lock.key)))
             raise LockLostError(f"the lock {lock.key!r} is no longer held")
 
     def _refuse_unfinished(self, result: object) -> None:
@@ -381,49 +293,13 @@ class AsyncTransaction(AsyncScope):
         if self._unchecked_locks:
             raise UsageError("the function did not await `tx.require`, so nothing was committed")
 
-    async def _count_piece(self, keys: pb.Unchanged) -> int:
-        if keys.start in self._deleted:
-            return sum(_contains(keys, key) for key in self._writes)
-        counted = await self._read_range(functools.partial(self._count_stored, keys))
-        count, keys.snapshot = counted.count, counted.snapshot
-        self._ranges.append(keys)
-        for key, write in list(self._writes.items()):
-            if _contains(keys, key):
-                existed = await self._client.count(start=key, end=key + b"\0", snapshot=keys.snapshot)
-                count += (not write.HasField("delete")) - existed
-        return count
+    def _all_writes(self) -> list[pb.Write]:
+        return [write for scope in (self, *self._entities.values()) for write in scope._writes()]
 
-    async def _count_stored(self, keys: pb.Unchanged, *, unconfirmed: bool) -> pb.ScanResponse:
-        request = scan_request(keys.prefix, keys.start, keys.end)
-        request.count_only, request.return_snapshot, request.unconfirmed = True, True, unconfirmed
-        return await self._client._transport.call(lambda stub: stub.Scan, request)
-
-    def _scopes(self) -> list[AsyncScope]:
-        return [self, *self._entities.values()]
-
-    def _has_entity_scans(self) -> bool:
-        return any(scope._ranges for scope in self._entities.values())
-
-    def _request(self) -> pb.EntityTxnRequest:
-        """The commit. Without writes, it only validates the reads."""
-        request = pb.EntityTxnRequest()
-        for scope in self._scopes():
-            request.compare.extend(scope._compares())
-            scope._add_writes(request)
-        used = {*request.destroy, *(each.entity for each in request.compare)}
-        used.update(each.entity for each in request.success)
-        passive = (name for name, scope in self._entities.items() if scope._entity._passive)
-        request.passive_entities.extend(name for name in passive if name in used)
-        return request
-
-    async def _send(self, request: pb.EntityTxnRequest) -> bool:
-        """Returns whether the comparisons held."""
-        response = await self._client.txn(request if self._entities else _without_entities(request))
-        if response.succeeded:
-            appends = (append for scope in self._scopes() for append in scope._appends)
-            for (_, pending), key in zip(appends, response.appended_keys, strict=True):
-                pending._key = key
-        return response.succeeded
+    def _note_appended(self, keys: Sequence[bytes]) -> None:
+        appended = (pending for scope in (self, *self._entities.values()) for pending in scope._appended)
+        for pending, key in zip(appended, keys, strict=True):
+            pending._key = key or None
 
 
 def listed(keys: Iterable[Key]) -> list[Key]:
@@ -433,38 +309,9 @@ def listed(keys: Iterable[Key]) -> list[Key]:
     return list(keys)
 
 
-async def _get_all(reads: list[tuple[AsyncScope, bytes]]) -> list[bytes | None]:
-    """Raises the first error as `get` would, and leaves no read running."""
-    turns = asyncio.Semaphore(READS_AT_ONCE_MAX)
-
-    async def get(scope: AsyncScope, key: bytes) -> bytes | None:
-        async with turns:
-            return await scope.get(key)
-
-    tasks = {read: asyncio.create_task(get(*read)) for read in dict.fromkeys(reads)}
-    try:
-        await asyncio.gather(*tasks.values())
-    finally:
-        for task in tasks.values():
-            task.cancel()
-    return [tasks[read].result() for read in reads]
-
-
-def _without_entities(request: pb.EntityTxnRequest) -> pb.TxnRequest:
-    """The form that hosts of every release understand."""
-    return pb.TxnRequest(
-        compare=[each.compare for each in request.compare],
-        success=[each.operation for each in request.success],
-    )
-
-
-def _contains(keys: pb.Unchanged, key: bytes) -> bool:
-    return key.startswith(keys.prefix) and keys.start <= key and (not keys.end or key < keys.end)
-
-
-def _sum(value: bytes, delta: int) -> bytes:
-    if not re.fullmatch(rb"[+-]?\d{1,19}", value):
+def _sum(value: bytes | None, delta: int) -> bytes:
+    if value is not None and not re.fullmatch(rb"[+-]?\d{1,19}", value):
         raise PreconditionError("the value is not a 64-bit decimal number")
-    if not -(2**63) <= (total := int(value) + delta) < 2**63:
+    if not -(2**63) <= (total := int(value or 0) + delta) < 2**63:
         raise OutOfRangeError("the sum exceeds 64 bits")
     return b"%d" % total

@@ -30,7 +30,7 @@ from ._errors import (
     UnsupportedError,
 )
 from ._failover import Failover
-from ._features import RETRY_OUTCOMES, VERSION_8, needed_by
+from ._features import ORIGIN, RETRY_OUTCOMES, VERSION_8, needed_by
 from ._function import refuse_within_function
 from ._green import refuse_green_threads
 from ._held import HeldLocks
@@ -54,6 +54,7 @@ NOT_SENT = "failed to connect to all addresses"
 READS = (
     pb.GetRequest,
     pb.ScanRequest,
+    pb.ReadRequest,
     pb.LeaderRequest,
     pb.EntityGetRequest,
     pb.EntityScanRequest,
@@ -109,7 +110,12 @@ class Transport:
     """Repeats each call, at other hosts if need be, until its timeout."""
 
     def __init__(
-        self, endpoints: str | Sequence[str], credentials: Credentials | None, timeout: float, user: str
+        self,
+        endpoints: str | Sequence[str],
+        credentials: Credentials | None,
+        timeout: float,
+        user: str,
+        origin: str,
     ) -> None:
         refuse_green_threads()
         routes = Routes(endpoints)
@@ -117,8 +123,11 @@ class Transport:
             raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_MAX_S} seconds, not {timeout}")
         self.timeout = timeout
         login = credentials.authorization if credentials else None
-        self.metadata = (("authorization", login),) if login else ()
-        self.user = _user_metadata(user)
+        self._origin = _origin_metadata(origin)
+        self.metadata = ((("authorization", login),) if login else ()) + self._origin
+        """For streams."""
+        self.caller = _user_metadata(user) + self._origin
+        """For other calls, whose connection adds the login."""
         self._root: Transport | None = None
         self.locks = HeldLocks()
         self._failover = Failover(self, routes, credentials)
@@ -131,7 +140,7 @@ class Transport:
 
     def with_user(self, user: str) -> "Transport":
         transport = copy.copy(self)
-        transport.user, transport._root = _user_metadata(user), self.root
+        transport.caller, transport._root = _user_metadata(user) + self._origin, self.root
         return transport
 
     async def close(self) -> None:
@@ -171,20 +180,22 @@ class Transport:
         """
         if is_write := _prepare_write(request):
             refuse_within_function(self.root, WRITE_METHODS.get(type(request), "a write"))
-        unanswered = may_be_applied = is_id_ignored = False
+        is_unknown = may_be_applied = is_id_ignored = False
 
         async def attempt(connection: Connection, timeout: float) -> Answer[T]:
-            nonlocal unanswered, may_be_applied, is_id_ignored
+            nonlocal is_unknown, may_be_applied, is_id_ignored
             is_id_ignored |= feature is not None and feature not in connection.features
             try:
-                response = await connection.send(method(connection.stub), request, timeout, self.user)
+                response = await connection.send(method(connection.stub), request, timeout, self.caller)
                 return Answer(response, may_be_applied and is_id_ignored)
-            except UnavailableError as error:
-                unanswered = True
-                may_be_applied |= not str(error).startswith(NOT_SENT)
-                raise
-            except LeaseExpiredError as error:
-                if isinstance(request, pb.HeldLock | pb.ProclaimRequest):
+            except GodwitError as error:
+                if error.maybe_applied if error.reason else isinstance(error, UnavailableError):
+                    is_unknown = True
+                    may_be_applied |= not str(error).startswith(NOT_SENT)
+                # A host of release 0.5 has only one error for leases and locks.
+                if isinstance(error, LeaseExpiredError) and isinstance(
+                    request, pb.HeldLock | pb.ProclaimRequest
+                ):
                     lost = LockLostError(f"the lock {request.name!r} is no longer held")
                     lost.code = error.code
                     raise lost from error
@@ -193,7 +204,7 @@ class Transport:
         try:
             return await self.retry(attempt, request, timeout, optional=feature)
         except GodwitError as error:
-            error.maybe_applied = is_write and unanswered
+            error.maybe_applied = is_write and is_unknown
             raise
 
     async def retry(
@@ -216,6 +227,8 @@ class Transport:
             timeout = min(timeout or self.timeout, self.timeout)
             share_max = timeout / ATTEMPTS_MIN
         backoff, needed = Backoff(timeout), needed_by(request) - {optional}
+        if self._origin:
+            needed.add(ORIGIN)
         wanted = needed | {optional} if optional else needed
         asked: list[Connection] = []
         failed: list[Connection] = []
@@ -237,6 +250,8 @@ class Transport:
                     failed.append(connection)
                 if isinstance(error, UnsupportedError):
                     outdated.add(connection.route)
+                elif error._retry == "no":
+                    raise
                 if outdated.issuperset(self._failover.routes.all()) or not await backoff.wait():
                     raise
         raise ClosedError("the client is closed")
@@ -288,8 +303,18 @@ def _user_metadata(user: str) -> Metadata:
     return (("godwit-user", quote(user, safe=string.punctuation)),) if user else ()
 
 
+def _origin_metadata(origin: str) -> Metadata:
+    if not isinstance(origin, str):
+        raise TypeError(f"origin must be a str, not {type(origin).__name__}")
+    if not (origin.isascii() and origin.isprintable()):
+        raise ValueError(f"origin must be the name of a zone or region, not {origin!r}")
+    return (("godwit-origin", origin),) if origin else ()
+
+
 def _prepare_write(request: Message) -> bool:
     """Sets the request id where one is needed, and returns whether the request can change anything."""
+    if isinstance(request, pb.CommitRequest) and not request.writes:
+        return False
     if isinstance(request, pb.TxnRequest | pb.EntityTxnRequest):
         # With an id, the retry of a read would come back without results.
         steps: list[Message] = [*request.success, *request.failure]

@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 from typing import Literal
 
-from ._errors import GodwitError
+from ._errors import GodwitError, InvalidError
 from .store.v1 import store_pb2 as pb
 
 
@@ -182,9 +182,15 @@ def decode_collection_event(event: pb.CollectionEvent) -> CollectionEvent:
     return CollectionEvent(event.id, event.pair.key, pair)
 
 
-def delete_range_operation(start: bytes, end: bytes) -> pb.Operation:
-    # A host refuses a range without bounds. No key is empty, so none precedes a zero byte.
-    return pb.Operation(delete_range=pb.DeleteRangeRequest(start=start if start or end else b"\0", end=end))
+def key_range(prefix: str | bytes, start: str | bytes, end: str | bytes) -> pb.DeleteRangeRequest:
+    keys = pb.DeleteRangeRequest(prefix=encode(prefix), start=encode(start), end=encode(end))
+    if keys.end and keys.start > keys.end:
+        raise InvalidError("start is after end: the lower bound comes first")
+    return keys
+
+
+def selects(keys: pb.DeleteRangeRequest | pb.ScanRequest, key: bytes) -> bool:
+    return key.startswith(keys.prefix) and keys.start <= key and (not keys.end or key < keys.end)
 
 
 def put_request(
