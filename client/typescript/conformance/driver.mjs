@@ -1,5 +1,5 @@
-// The driver of the conformance suite: one JSON command per line on stdin, and its events and reply on stdout.
-// Commands run concurrently. Run `npm ci && npm run build` first.
+// The driver of the conformance suite: one JSON command per line on stdin, and its events and reply on
+// stdout. Commands run concurrently. Run `npm ci && npm run build` first.
 
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
@@ -29,14 +29,17 @@ function scope(root, { entity, passive }) {
 
 async function tlsFetch(files) {
   const { Agent, fetch } = await import("undici");
-  const [ca, cert, key] = [files.ca, files.cert, files.key].map((name) => (name ? readFileSync(name) : undefined));
+  const [ca, cert, key] = [files.ca, files.cert, files.key].map((name) =>
+    name ? readFileSync(name) : undefined,
+  );
   const dispatcher = new Agent({ connect: { ca, cert, key } });
   return (url, init) => fetch(url, { ...init, dispatcher });
 }
 
 const steps = {
   get: async (keys, step, run) => run.reads.push(base64(await keys.get(bytes(step.key)))),
-  scan: async (keys, step, run) => run.reads.push(pairs(await keys.list(bytes(step.prefix), selection(step)))),
+  scan: async (keys, step, run) =>
+    run.reads.push(pairs(await keys.list(bytes(step.prefix), selection(step)))),
   put: (keys, step) => keys.put(bytes(step.key), bytes(step.value), { ttlMs: number(step.ttlMs) }),
   add: (keys, step) => keys.add(bytes(step.key), BigInt(step.delta)),
   append: (keys, step, run) => run.appended.push(keys.append(bytes(step.prefix), bytes(step.value))),
@@ -57,7 +60,8 @@ const commands = {
   async connect(command) {
     const { endpoints, timeoutMs, ca } = command;
     const options = { timeoutMs: number(timeoutMs), fetch: ca ? await tlsFetch(command) : undefined };
-    for (const name of ["origin", "user", "login", "password", "token"]) options[name] = command[name] ?? undefined;
+    for (const name of ["origin", "user", "login", "password", "token"])
+      options[name] = command[name] ?? undefined;
     db = connect(ca ? endpoints.map((endpoint) => `https://${endpoint}`) : endpoints, options);
     return {};
   },
@@ -66,20 +70,29 @@ const commands = {
     return { value: base64(await scope(db, command).get(bytes(command.key), options)) };
   },
   async put(command, { signal }) {
-    await scope(db, command).put(bytes(command.key), bytes(command.value), { ttlMs: number(command.ttlMs), signal });
+    await scope(db, command).put(bytes(command.key), bytes(command.value), {
+      ttlMs: number(command.ttlMs),
+      signal,
+    });
     return {};
   },
   async add(command, { signal }) {
-    return { value: String(await scope(db, command).add(bytes(command.key), BigInt(command.delta), { signal })) };
+    return {
+      value: String(await scope(db, command).add(bytes(command.key), BigInt(command.delta), { signal })),
+    };
   },
   async append(command, { signal }) {
-    return { key: base64(await scope(db, command).append(bytes(command.prefix), bytes(command.value), { signal })) };
+    return {
+      key: base64(await scope(db, command).append(bytes(command.prefix), bytes(command.value), { signal })),
+    };
   },
   async delete(command, { signal }) {
     return { existed: await scope(db, command).delete(bytes(command.key), { signal }) };
   },
   async scan(command, { signal }) {
-    return { pairs: pairs(await scope(db, command).list(bytes(command.prefix), { ...selection(command), signal })) };
+    return {
+      pairs: pairs(await scope(db, command).list(bytes(command.prefix), { ...selection(command), signal })),
+    };
   },
   async transact(command, task) {
     let runs = 0;
@@ -102,7 +115,10 @@ const commands = {
     return {};
   },
   async watch(command, { signal, emit }) {
-    const [method, options] = [command.fromStart ? "follow" : "watch", { resume: command.resume ?? undefined, signal }];
+    const [method, options] = [
+      command.fromStart ? "follow" : "watch",
+      { resume: command.resume ?? undefined, signal },
+    ];
     const { collection } = command;
     const batches = collection
       ? db.collection(collection)[method](options)
@@ -123,7 +139,8 @@ const commands = {
     const hold = async (lock) => {
       locks.set(command.id, lock);
       emit({ token: String(lock.token) });
-      if (!lock.signal.aborted) await new Promise((resolve) => lock.signal.addEventListener("abort", resolve));
+      if (!lock.signal.aborted)
+        await new Promise((resolve) => lock.signal.addEventListener("abort", resolve));
       if (!lock.held) emit({ lost: true });
       return {};
     };
@@ -144,7 +161,8 @@ async function execute(command) {
     await connected;
     print({ id, ok: await commands[command.op](command, task) });
   } catch (error) {
-    const { reason, maybeApplied } = error instanceof GodwitError ? error : { reason: "ABORTED", maybeApplied: false };
+    const { reason, maybeApplied } =
+      error instanceof GodwitError ? error : { reason: "ABORTED", maybeApplied: false };
     print({ id, error: { reason, maybeApplied, message: error.message } });
   } finally {
     running.delete(id);

@@ -13,7 +13,8 @@ export function signUp(db: Client, email: string, team?: string): Promise<string
   return db.transact(async (tx) => {
     const workspace = tx.entity("teams", id);
     if (await tx.get(`logins/${email}`)) throw new Error("the email is taken");
-    if (team && (await workspace.list("members/", { limit: 1 })).length === 0) throw new Error("no such workspace");
+    if (team && (await workspace.list("members/", { limit: 1 })).length === 0)
+      throw new Error("no such workspace");
     tx.put(`logins/${email}`, id);
     workspace.put(`members/${email}`, "");
     return id;
@@ -61,7 +62,8 @@ export async function* follow(db: Client, team: string, channel: string): AsyncG
 export function closeWorkspace(db: Client, team: string): Promise<void> {
   return db.transact(async (tx) => {
     const workspace = tx.entity("teams", team);
-    for (const { key } of await workspace.list("members/")) tx.delete(text(key).replace("members/", "logins/"));
+    for (const { key } of await workspace.list("members/"))
+      tx.delete(text(key).replace("members/", "logins/"));
     workspace.destroy();
   });
 }

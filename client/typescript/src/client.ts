@@ -11,13 +11,25 @@ import { transact } from "./transaction.js";
 import type { Transaction } from "./transaction.js";
 import { CALL_OPTIONS, TIMEOUT_MAX_MS, Transport } from "./transport.js";
 import type { CallOptions, Context, Fetch } from "./transport.js";
-import { checkOptions, collectionName, decodePair, duration, encode, entityName, gather, pages } from "./values.js";
+import {
+  checkOptions,
+  collectionName,
+  decodePair,
+  duration,
+  encode,
+  entityName,
+  gather,
+  pages,
+} from "./values.js";
 import type { Bytes, Pair, Selection } from "./values.js";
 
 export interface ConnectOptions {
   /** How long a call is retried: 15 s by default, and 180 s at most. */
   timeoutMs?: number;
-  /** The application's zone or region, which entities then follow. By default, that of the host that is called. */
+  /**
+   * The application's zone or region, which entities then follow. By default, that of the host that is
+   * called.
+   */
   origin?: string;
   /** A user id for placement. It is no login. */
   user?: string;
@@ -29,8 +41,8 @@ export interface ConnectOptions {
   /** Replaces the global one, as for a private CA or a client certificate. It must obey `init.signal`. */
   fetch?: Fetch;
   /**
-   * A `new AsyncLocalStorage()`. With it, a write through the client is refused anywhere in a transaction function,
-   * and without it only before the function's first `await`.
+   * A `new AsyncLocalStorage()`. With it, a write through the client is refused anywhere in a transaction
+   * function, and without it only before the function's first `await`.
    */
   context?: Context;
 }
@@ -63,7 +75,10 @@ export function connect(endpoints: string | readonly string[], options: ConnectO
   const send: Fetch = options.fetch ?? ((url, init) => fetch(url, init));
   const isReady = async (url: string) => {
     try {
-      const response = await send(`${url}/readyz`, { signal: AbortSignal.timeout(PROBE_TIMEOUT_MS), redirect: "manual" });
+      const response = await send(`${url}/readyz`, {
+        signal: AbortSignal.timeout(PROBE_TIMEOUT_MS),
+        redirect: "manual",
+      });
       await response.text();
       return response.status === 200;
     } catch {
@@ -97,20 +112,26 @@ export class Client extends Keys {
     return new Collection(this.transport, collectionName(name));
   }
 
-  /** With `passive`, reads and writes of its keys do not count as uses, so they cannot make the entity move. */
+  /**
+   * With `passive`, reads and writes of its keys do not count as uses, so they cannot make the entity move.
+   */
   entity(collection: string, id: string, options?: { passive?: boolean }): Entity {
     return this.collection(collection).entity(id, options);
   }
 
   /**
-   * Runs `body`, and commits its writes if nothing that it has read has changed. Otherwise it runs `body` again, which
-   * therefore must have no side effects. No further attempt that writes begins after the timeout.
+   * Runs `body`, and commits its writes if nothing that it has read has changed. Otherwise it runs `body`
+   * again, which therefore must have no side effects. No further attempt that writes begins after the
+   * timeout.
    */
   transact<T>(body: (tx: Transaction) => T | Promise<T>, options: CallOptions = {}): Promise<T> {
     return transact(this.transport, body, options);
   }
 
-  /** Waits for the lock, and holds it while `body` runs. Fails with `LOCK_LOST` if it did not last. Not reentrant. */
+  /**
+   * Waits for the lock, and holds it while `body` runs. Fails with `LOCK_LOST` if it did not last. Not
+   * reentrant.
+   */
   lock<T>(name: Bytes, body: (lock: Lock) => T | Promise<T>, options: LockOptions = {}): Promise<T> {
     return withLock(this.transport, name, body, options);
   }
@@ -150,9 +171,16 @@ export class Collection {
   }
 
   /** The keys of all entities, by id and then by key. With `snapshot`, at one instant. It moves no entity. */
-  async *scan(options: CallOptions & { snapshot?: boolean } = {}): AsyncGenerator<Pair & { id: string }, void> {
+  async *scan(
+    options: CallOptions & { snapshot?: boolean } = {},
+  ): AsyncGenerator<Pair & { id: string }, void> {
     checkOptions(options, "snapshot", ...CALL_OPTIONS);
-    const request = { collection: this.name, start: "", returnSnapshot: options.snapshot ?? false, snapshot: "" };
+    const request = {
+      collection: this.name,
+      start: "",
+      returnSnapshot: options.snapshot ?? false,
+      snapshot: "",
+    };
     do {
       const page = await this.#transport.call("CollectionScan", request, options);
       for (const { id, pair } of page.pairs) yield { id, ...decodePair(pair) };
@@ -209,7 +237,10 @@ export class Entity extends Keys {
   }
 
   async locate(options: CallOptions = {}): Promise<EntityLocation | undefined> {
-    return (await this.transport.call("EntityLocate", { entity: this.name }, checked(options))).location ?? undefined;
+    return (
+      (await this.transport.call("EntityLocate", { entity: this.name }, checked(options))).location ??
+      undefined
+    );
   }
 
   /** Its timeout is 180 s by default. */

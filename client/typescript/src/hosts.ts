@@ -1,7 +1,7 @@
 // The choice of a host: the first endpoint that works.
 //
-// Calls move to another host only once one has succeeded there. While they are away from the first endpoint, they
-// also start probes of the earlier ones, so an idle client has no timer and needs no `close`.
+// Calls move to another host only once one has succeeded there. While they are away from the first endpoint,
+// they also start probes of the earlier ones, so an idle client has no timer and needs no `close`.
 
 import { invalid } from "./errors.js";
 

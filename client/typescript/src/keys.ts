@@ -5,7 +5,19 @@ import { batches } from "./stream.js";
 import type { Batch, WatchOptions } from "./stream.js";
 import { CALL_OPTIONS } from "./transport.js";
 import type { CallOptions, Transport } from "./transport.js";
-import { checkOptions, decode, delta, duration, encode, gather, integer, pages, range, text, ttl } from "./values.js";
+import {
+  checkOptions,
+  decode,
+  delta,
+  duration,
+  encode,
+  gather,
+  integer,
+  pages,
+  range,
+  text,
+  ttl,
+} from "./values.js";
 import type { Bounds, Bytes, Pair, Selection } from "./values.js";
 import type * as wire from "./wire.js";
 
@@ -84,7 +96,10 @@ export class Keys {
     return BigInt((await this.#write("Add", request, options)).value);
   }
 
-  /** Stores the value under a new key, which sorts after all earlier appends to the prefix, and returns that key. */
+  /**
+   * Stores the value under a new key, which sorts after all earlier appends to the prefix, and returns that
+   * key.
+   */
   async append(prefix: Bytes, value: Bytes, options: WriteOptions = {}): Promise<Uint8Array> {
     checkOptions(options, "ttlMs", ...CALL_OPTIONS);
     const request = { prefix: encode(prefix), value: encode(value), ttlMs: ttl(options.ttlMs) };
@@ -121,7 +136,10 @@ export class Keys {
     return this.#batches({ prefix: encode(prefix) }, options);
   }
 
-  /** Keeps a copy: like `watch`, but without `resume`, or if that is too old, it first sends the current pairs. */
+  /**
+   * Keeps a copy: like `watch`, but without `resume`, or if that is too old, it first sends the current
+   * pairs.
+   */
   follow(prefix: Bytes, options: WatchOptions = {}): AsyncGenerator<Batch, void> {
     return this.#batches({ prefix: encode(prefix), fromStart: true }, options);
   }
@@ -132,7 +150,11 @@ export class Keys {
       : batches(this.transport, "Watch", request, options);
   }
 
-  #write<M extends "Put" | "Add" | "Append" | "Delete">(method: M, request: wire.Calls[M][0], options: CallOptions) {
+  #write<M extends "Put" | "Add" | "Append" | "Delete">(
+    method: M,
+    request: wire.Calls[M][0],
+    options: CallOptions,
+  ) {
     // An entity's method takes and returns the same fields.
     const name = (this.#scope ? `Entity${method}` : method) as M;
     return this.transport.write(name, { ...this.#scope, ...request }, options);

@@ -1,7 +1,7 @@
 // Locks. The hosts keep the queue, and the client renews what it holds.
 //
-// A lock counts as held until its TTL has passed since the last acknowledged renewal was sent, which is before any
-// host lets it expire. A loss is final.
+// A lock counts as held until its TTL has passed since the last acknowledged renewal was sent, which is
+// before any host lets it expire. A loss is final.
 
 import { GodwitError, hasReason } from "./errors.js";
 import { CALL_OPTIONS, sleep } from "./transport.js";
@@ -130,7 +130,11 @@ async function acquire(transport: Transport, name: string, ttlMs: number, option
     const sent = performance.now();
     const left = leaveAt === Infinity ? undefined : String(Math.max(0, Math.ceil(leaveAt - sent)));
     try {
-      const { acquired, token, remainingMs } = await transport.call("Lock", { ...request, waitMs: left }, options);
+      const { acquired, token, remainingMs } = await transport.call(
+        "Lock",
+        { ...request, waitMs: left },
+        options,
+      );
       if (acquired) return { lock: new Lock({ name, token }), until: sent + Number(remainingMs) };
       throw new GodwitError("LOCK_TAKEN", `the lock is still taken after ${waitMs} ms`);
     } catch (error) {
@@ -177,8 +181,8 @@ async function release(transport: Transport, held: wire.HeldLock): Promise<boole
 /** Leaves the queue, or releases a lock that was granted meanwhile. */
 async function withdraw(transport: Transport, request: wire.Calls["Lock"][0]): Promise<void> {
   const options = cleanupOptions(transport);
-  // A place whose write is still being committed would be missed, and block the queue for its TTL. Deleting a key
-  // that never exists waits for the shard's earlier writes. The user may have no grant on it.
+  // A place whose write is still being committed would be missed, and block the queue for its TTL. Deleting a
+  // key that never exists waits for the shard's earlier writes. The user may have no grant on it.
   const barrier = { key: btoa(`${atob(request.name)}\0waiter/`) };
   const failure = await transport.call("Delete", barrier, options).catch((error: unknown) => error);
   if (hasReason(failure, "UNAVAILABLE")) return;

@@ -21,13 +21,18 @@ export interface Change {
 /** The first batch arrives once no later change can be missed. Any batch may be empty. */
 export interface Batch<C extends Change = Change> {
   changes: C[];
-  /** Discard your copy and your token. `follow` then sends the current pairs; after `watch`, read them yourself. */
+  /**
+   * Discard your copy and your token. `follow` then sends the current pairs; after `watch`, read them
+   * yourself.
+   */
   reset: boolean;
   /** The current pairs are complete, and changes follow. */
   synced: boolean;
   /** Resumes exactly after this batch. `undefined` from a `follow`'s reset until `synced`. */
   resume: string | undefined;
-  /** Of a collection: the ids in [start, end) whose changes come later, because their region is unavailable. */
+  /**
+   * Of a collection: the ids in [start, end) whose changes come later, because their region is unavailable.
+   */
   lacking: { region: string; start: string; end: string }[];
 }
 
@@ -35,7 +40,9 @@ type Message = wire.Changes<wire.Event & { id?: string }> & { lacking?: wire.Gap
 
 /** Hosts send a heartbeat at least every 5 s. */
 const SILENCE_MAX_MS = 15_000;
-/** A quiet stream yields its token this often, so that a saved one does not fall behind the retention period. */
+/**
+ * A quiet stream yields its token this often, so that a saved one does not fall behind the retention period.
+ */
 const PROGRESS_MS = 10_000;
 const RECONNECT_PAUSE_MS = 200;
 
@@ -87,7 +94,10 @@ export async function* batches<M extends keyof wire.Streams, C extends Change>(
   }
 }
 
-/** Opens a stream, and returns the function that reads its next line. Only time spent in that counts as silence. */
+/**
+ * Opens a stream, and returns the function that reads its next line. Only time spent in that counts as
+ * silence.
+ */
 async function messages(
   transport: Transport,
   attempt: Attempt,

@@ -1,7 +1,8 @@
 // Transaction functions, with optimistic concurrency control over `Read` and `Commit`.
 //
-// Reads may be stale, so no result or error of a function reaches the caller before a commit has accepted the proofs
-// of all that it has read. The hosts overlay the buffered writes on reads, and queue the attempts by their ticket.
+// Reads may be stale, so no result or error of a function reaches the caller before a commit has accepted the
+// proofs of all that it has read. The hosts overlay the buffered writes on reads, and queue the attempts by
+// their ticket.
 
 import { GodwitError, hasReason, invalid } from "./errors.js";
 import type { Lock } from "./lock.js";
@@ -53,7 +54,8 @@ class Attempt {
   ) {}
 
   checkOpen(): void {
-    if (!this.#isOpen) throw new GodwitError("USAGE", "the transaction's function has ended: await all its work");
+    if (!this.#isOpen)
+      throw new GodwitError("USAGE", "the transaction's function has ended: await all its work");
   }
 
   /** Reads that begin together share a call. */
@@ -75,8 +77,11 @@ class Attempt {
   async run<T>(body: (tx: Transaction) => T | Promise<T>): Promise<{ value: T } | { error: unknown }> {
     const { context, hosts } = this.transport.settings;
     try {
-      const value = await context.run({ hosts, isOpen: () => this.#isOpen }, () => body(new Transaction(this)));
-      if (this.#pendingReads > 0) throw new GodwitError("USAGE", "the function returned before its reads: await them");
+      const value = await context.run({ hosts, isOpen: () => this.#isOpen }, () =>
+        body(new Transaction(this)),
+      );
+      if (this.#pendingReads > 0)
+        throw new GodwitError("USAGE", "the function returned before its reads: await them");
       // A function that has caught a read's error has acted on something that no proof covers.
       return this.#failedRead ?? { value };
     } catch (error) {
@@ -89,7 +94,8 @@ class Attempt {
   /** Without writes, it only validates the reads. */
   async commit(writes: wire.Write[]): Promise<wire.Calls["Commit"][1]> {
     const [proofs, locks] = [[...this.#proofs], [...this.locks]];
-    if (writes.length + proofs.length + locks.length === 0) return { committed: true, appendedKeys: [], ticket: "" };
+    if (writes.length + proofs.length + locks.length === 0)
+      return { committed: true, appendedKeys: [], ticket: "" };
     const request = { ...this.#shared(writes), proofs, locks: locks.map((lock) => lock.wire) };
     const options = { ...this.options, isWrite: writes.length > 0 };
     try {
@@ -169,12 +175,18 @@ export class TransactionKeys {
   }
 
   put(key: Bytes, value: Bytes, options: { ttlMs?: number } = {}): void {
-    this.attempt.write({ entity: this.scope, put: { key: encode(key), value: encode(value), ...expiry(options) } });
+    this.attempt.write({
+      entity: this.scope,
+      put: { key: encode(key), value: encode(value), ...expiry(options) },
+    });
   }
 
   /** Does not read the key, so others' changes of it cause no conflict. */
   add(key: Bytes, by: number | bigint, options: { ttlMs?: number } = {}): void {
-    this.attempt.write({ entity: this.scope, add: { key: encode(key), delta: delta(by), ...expiry(options) } });
+    this.attempt.write({
+      entity: this.scope,
+      add: { key: encode(key), delta: delta(by), ...expiry(options) },
+    });
   }
 
   append(prefix: Bytes, value: Bytes, options: { ttlMs?: number } = {}): PendingKey {
@@ -189,7 +201,9 @@ export class TransactionKeys {
     this.attempt.write({ entity: this.scope, delete: { key: encode(key) } });
   }
 
-  /** Needs a prefix or a bound. The keys are not read, so those that others insert before the commit go too. */
+  /**
+   * Needs a prefix or a bound. The keys are not read, so those that others insert before the commit go too.
+   */
   deleteRange(prefix: Bytes, bounds: Bounds = {}): void {
     checkOptions(bounds, "start", "end");
     const keys = range(prefix, bounds);
@@ -244,7 +258,8 @@ export async function transact<T>(
       try {
         verdict = await attempt.commit(attempt.writes);
       } catch (error) {
-        if (!hasReason(error, "INVALID", "TOO_LARGE", "NOT_A_NUMBER", "OVERFLOW") || error.maybeApplied) throw error;
+        if (!hasReason(error, "INVALID", "TOO_LARGE", "NOT_A_NUMBER", "OVERFLOW") || error.maybeApplied)
+          throw error;
         // Stale reads may have caused the refused writes.
         outcome = { error };
       }
@@ -260,7 +275,9 @@ export async function transact<T>(
     const isExempt = attempt.writes.length === 0 && count < READ_ONLY_ATTEMPTS;
     const timeoutMs = isExempt ? transport.timeoutMs(options) : deadline - performance.now();
     const conflict = (cause?: unknown) =>
-      new GodwitError("CONFLICT", `the transaction conflicted until its timeout, in ${count} attempts`, { cause });
+      new GodwitError("CONFLICT", `the transaction conflicted until its timeout, in ${count} attempts`, {
+        cause,
+      });
     if (timeoutMs <= 0) throw conflict();
     try {
       const turn = { signal: options.signal, timeoutMs, attemptMs: transport.timeoutMs(options) / 3 };

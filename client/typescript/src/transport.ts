@@ -1,7 +1,7 @@
 // Calls over `fetch`, with timeouts, backoff and failover.
 //
-// Every copy of a write is identical and has the same request id, so the hosts apply it once. Once a copy may have
-// been applied, the call's error says so, whatever later copies met.
+// Every copy of a write is identical and has the same request id, so the hosts apply it once. Once a copy may
+// have been applied, the call's error says so, whatever later copies met.
 
 import { GodwitError, throwIfCancelled } from "./errors.js";
 import type { Hosts } from "./hosts.js";
@@ -143,7 +143,11 @@ export class Transport {
     return duration("timeoutMs", timeoutMs, 1, TIMEOUT_MAX_MS);
   }
 
-  async call<M extends keyof Calls>(method: M, request: Calls[M][0], options: RetryOptions): Promise<Calls[M][1]> {
+  async call<M extends keyof Calls>(
+    method: M,
+    request: Calls[M][0],
+    options: RetryOptions,
+  ): Promise<Calls[M][1]> {
     // An older host would ignore the header.
     if (this.settings.headers["godwit-origin"]) await this.require("origin", options);
     const body = JSON.stringify(request);
@@ -159,7 +163,7 @@ export class Transport {
   refuseInFunction(what: string): void {
     const running = this.settings.context.getStore() as { hosts: Hosts; isOpen(): boolean } | undefined;
     if (running?.hosts === this.settings.hosts && running.isOpen()) {
-      const message = `${what} through the client would be repeated with the transaction function: use its argument`;
+      const message = `${what} through the client would repeat with the transaction function: use tx`;
       throw new GodwitError("USAGE", message);
     }
   }
@@ -174,11 +178,17 @@ export class Transport {
       if (known.has(feature)) return;
       // A host of 0.5 omits the list.
       if (unconfirmed?.includes(feature)) throw new Failure("the host has not heard the controller yet");
-      throw new Failure(`the cluster lacks the feature ${feature}: finish its upgrade`, "NEEDS_UPGRADE", "no");
+      throw new Failure(
+        `the cluster lacks the feature ${feature}: finish its upgrade`,
+        "NEEDS_UPGRADE",
+        "no",
+      );
     });
   }
 
-  /** Repeats `run` until it succeeds, is refused, or the timeout passes. It avoids the host `failed` at first. */
+  /**
+   * Repeats `run` until it succeeds, is refused, or the timeout passes. It avoids the host `failed` at first.
+   */
   async retry<T>(options: RetryOptions, run: (attempt: Attempt) => Promise<T>, failed?: number): Promise<T> {
     const { hosts, authorization } = this.settings;
     const { signal, isWrite = false } = options;

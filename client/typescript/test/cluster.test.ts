@@ -31,14 +31,23 @@ async function nextWhere<T>(items: AsyncGenerator<T, void>, matches: (item: T) =
   }
 }
 
-for (const [kind, keys] of [["plain keys", db], ["an entity", db.entity("people", "zoë")]] as const) {
+for (const [kind, keys] of [
+  ["plain keys", db],
+  ["an entity", db.entity("people", "zoë")],
+] as const) {
   test(`${kind}: bytes, empty values and large numbers survive`, async () => {
-    const [key, value] = [Uint8Array.of(1, 0, 255), Uint8Array.from({ length: 300_000 }, (_, index) => index)];
+    const [key, value] = [
+      Uint8Array.of(1, 0, 255),
+      Uint8Array.from({ length: 300_000 }, (_, index) => index),
+    ];
     await keys.put(key, value);
     assert.deepEqual(await keys.get(key, { mode: "index" }), value);
     await assert.rejects(keys.text(key), { reason: "NOT_TEXT" });
     await assert.rejects(keys.add(key, 1), { reason: "NOT_A_NUMBER", maybeApplied: false });
-    assert.deepEqual([await keys.delete(key), await keys.delete(key), await keys.get(key)], [true, false, undefined]);
+    assert.deepEqual(
+      [await keys.delete(key), await keys.delete(key), await keys.get(key)],
+      [true, false, undefined],
+    );
     for (const string of ["", "\ufeffé🐦"]) {
       await keys.put("string", string);
       assert.equal(await keys.text("string"), string);
@@ -51,7 +60,11 @@ for (const [kind, keys] of [["plain keys", db], ["an entity", db.entity("people"
   });
 
   test(`${kind}: scans, appends and TTLs`, async () => {
-    const log = [await keys.append("log/", "a"), await keys.append("log/", "b"), await keys.append("log/", "c")];
+    const log = [
+      await keys.append("log/", "a"),
+      await keys.append("log/", "b"),
+      await keys.append("log/", "c"),
+    ];
     const values = (pairs: Pair[]) => pairs.map(({ value }) => text(value)).join("");
     assert.equal(values(await keys.list("log/")), "abc");
     assert.equal(values(await keys.list("log/", { reverse: true, limit: 2 })), "cb");
@@ -86,10 +99,14 @@ test("scans cross pages in both directions", async () => {
   for (let at = 0; at < names.length; at += 110) {
     await db.transact((tx) => names.slice(at, at + 110).forEach((name) => tx.put(name, "")));
   }
-  assert.deepEqual(keysOf(await db.list("many/", { reverse: true, limit: 1_050 })), names.slice(50).reverse());
+  assert.deepEqual(
+    keysOf(await db.list("many/", { reverse: true, limit: 1_050 })),
+    names.slice(50).reverse(),
+  );
   assert.deepEqual(keysOf(await db.transact((tx) => tx.list("many/"))), names);
   const seen: Pair[] = [];
-  for await (const pair of db.scan("many/", { snapshot: true })) if (seen.push(pair) === 1) await db.put("many/z", "");
+  for await (const pair of db.scan("many/", { snapshot: true }))
+    if (seen.push(pair) === 1) await db.put("many/z", "");
   assert.deepEqual(keysOf(seen), names);
 });
 
@@ -157,14 +174,34 @@ test("a misused transaction commits nothing", async () => {
   const leaked = await db.transact((tx) => tx);
   assert.throws(() => leaked.put("slip", ""), usage);
   await assert.rejects(leaked.get("slip"), usage);
-  await assert.rejects(db.transact((tx) => void [tx.put("slip", ""), tx.get("other")]), usage);
-  await assert.rejects(db.transact(() => db.withUser("ann").put("slip", "")), usage);
-  await assert.rejects(db.transact((tx) => tx.deleteRange("")), { reason: "INVALID" });
-  const swallow = (tx: Transaction) => tx.entity("none", "a").get("key").catch(() => tx.put("slip", ""));
+  await assert.rejects(
+    db.transact((tx) => void [tx.put("slip", ""), tx.get("other")]),
+    usage,
+  );
+  await assert.rejects(
+    db.transact(() => db.withUser("ann").put("slip", "")),
+    usage,
+  );
+  await assert.rejects(
+    db.transact((tx) => tx.deleteRange("")),
+    { reason: "INVALID" },
+  );
+  const swallow = (tx: Transaction) =>
+    tx
+      .entity("none", "a")
+      .get("key")
+      .catch(() => tx.put("slip", ""));
   await assert.rejects(db.transact(swallow), { reason: "UNKNOWN_COLLECTION" });
   const traced = connect(endpoint, { timeoutMs, context: new AsyncLocalStorage() });
-  for (const slip of [() => traced.put("slip", ""), () => traced.lock("slip", () => {}), () => traced.transact(() => {})]) {
-    await assert.rejects(traced.transact((tx) => tx.get("other").then(slip)), usage);
+  for (const slip of [
+    () => traced.put("slip", ""),
+    () => traced.lock("slip", () => {}),
+    () => traced.transact(() => {}),
+  ]) {
+    await assert.rejects(
+      traced.transact((tx) => tx.get("other").then(slip)),
+      usage,
+    );
   }
   assert.equal(await db.get("slip"), undefined);
 });
@@ -186,31 +223,45 @@ test("writes whose replies are lost apply once", async () => {
 
 test("a lock excludes others, and a cancelled waiter leaves", async () => {
   const options = { ttlMs: 120_000 };
-  const first = await db.lock("mutex", async (lock) => {
-    await assert.rejects(db.lock("mutex", () => assert.fail(), { waitMs: 0 }), { reason: "LOCK_TAKEN" });
-    const abort = new AbortController();
-    const cancelled = db.lock("mutex", () => assert.fail(), { ...options, signal: abort.signal });
-    await until(async () => (await waiters("mutex")) === 1);
-    abort.abort();
-    await assert.rejects(cancelled, { reason: "CANCELLED" });
-    assert.equal(await waiters("mutex"), 0);
-    const next = db.lock("mutex", ({ token }) => token, options);
-    await until(async () => (await waiters("mutex")) === 1);
-    await db.transact((tx) => tx.require(lock));
-    return { lock, next };
-  }, options);
+  const first = await db.lock(
+    "mutex",
+    async (lock) => {
+      await assert.rejects(
+        db.lock("mutex", () => assert.fail(), { waitMs: 0 }),
+        { reason: "LOCK_TAKEN" },
+      );
+      const abort = new AbortController();
+      const cancelled = db.lock("mutex", () => assert.fail(), { ...options, signal: abort.signal });
+      await until(async () => (await waiters("mutex")) === 1);
+      abort.abort();
+      await assert.rejects(cancelled, { reason: "CANCELLED" });
+      assert.equal(await waiters("mutex"), 0);
+      const next = db.lock("mutex", ({ token }) => token, options);
+      await until(async () => (await waiters("mutex")) === 1);
+      await db.transact((tx) => tx.require(lock));
+      return { lock, next };
+    },
+    options,
+  );
   assert(!first.lock.held && (await first.next) > first.lock.token);
 });
 
 test("a lost lock fences writes, and fails its call", async () => {
   const lost = { reason: "LOCK_LOST" };
-  await assert.rejects(db.lock("lost", () => db.delete("lost"), { ttlMs: 120_000 }), lost);
+  await assert.rejects(
+    db.lock("lost", () => db.delete("lost"), { ttlMs: 120_000 }),
+    lost,
+  );
   let wasAborted = false;
-  const fenced = db.lock("fence", async (lock) => {
-    await db.delete("fence");
-    await db.transact((tx) => [tx.require(lock), tx.put("fenced", "")]).catch(() => undefined);
-    wasAborted = lock.signal.aborted;
-  }, { ttlMs: 120_000 });
+  const fenced = db.lock(
+    "fence",
+    async (lock) => {
+      await db.delete("fence");
+      await db.transact((tx) => [tx.require(lock), tx.put("fenced", "")]).catch(() => undefined);
+      wasAborted = lock.signal.aborted;
+    },
+    { ttlMs: 120_000 },
+  );
   await assert.rejects(fenced, lost);
   assert.deepEqual([wasAborted, await db.get("fenced")], [true, undefined]);
 });
@@ -223,9 +274,18 @@ test("the chat works", async () => {
   assert.equal(await chat.logIn(db, "eve"), team);
   await chat.post(db, team, "general", "eve", "first");
   const second = await chat.post(db, team, "general", "eve", "second");
-  assert.deepEqual((await chat.page(db, team, "general", second)).map(({ value }) => text(value)), ["eve: first"]);
+  assert.deepEqual(
+    (await chat.page(db, team, "general", second)).map(({ value }) => text(value)),
+    ["eve: first"],
+  );
   const index = chat.followWords(db);
-  assert.deepEqual([...(await nextWhere(index, () => true)).values()], [["eve:", "first"], ["eve:", "second"]]);
+  assert.deepEqual(
+    [...(await nextWhere(index, () => true)).values()],
+    [
+      ["eve:", "first"],
+      ["eve:", "second"],
+    ],
+  );
   await chat.closeWorkspace(db, team);
   await nextWhere(index, (words) => words.size === 0);
   await index.return();
@@ -239,18 +299,26 @@ test("the guide's code compiles and runs", async () => {
   writeFileSync(path("build/guide.mts"), code.replace("127.0.0.1:7420", endpoint));
   const flags = "--strict --skipLibCheck --target es2022 --module nodenext --types node".split(" ");
   await node(path("node_modules/typescript/bin/tsc"), ...flags, path("build/guide.mts"));
-  assert.equal(await node(path("build/guide.mjs")), "2 books\nann balance 15\nann cart 2 books\nbob balance 5\n");
+  assert.equal(
+    await node(path("build/guide.mjs")),
+    "2 books\nann balance 15\nann cart 2 books\nbob balance 5\n",
+  );
 });
 
 test("the conformance driver runs its commands", async (t) => {
-  const driver = spawn(process.execPath, [path("conformance/driver.mjs")], { stdio: ["pipe", "pipe", "inherit"] });
+  const driver = spawn(process.execPath, [path("conformance/driver.mjs")], {
+    stdio: ["pipe", "pipe", "inherit"],
+  });
   t.after(() => driver.kill());
   const lines: string[] = [];
   createInterface({ input: driver.stdout }).on("line", (line) => lines.push(line));
   const send = async (command: object, expected: string) => {
     driver.stdin.write(`${JSON.stringify(command)}\n`);
     await until(() => lines.some((line) => line.includes(expected) || line.includes('"error"')));
-    assert(lines.some((line) => line.includes(expected)), lines.join("\n"));
+    assert(
+      lines.some((line) => line.includes(expected)),
+      lines.join("\n"),
+    );
   };
   const [entity, key] = ["people/driver", btoa("n")];
   await send({ id: 1, op: "connect", endpoints: [endpoint], timeoutMs }, '{"id":1,"ok":{}}');

@@ -21,7 +21,9 @@ interface Call {
 
 const timeoutMs = 90_000;
 const features = { features: ["commit", "streams", "error_details", "origin"], unconfirmed: [] };
-const refusal = (reason: string, retry: string) => ({ error: { message: reason, reason, retry, maybeApplied: false } });
+const refusal = (reason: string, retry: string) => ({
+  error: { message: reason, reason, retry, maybeApplied: false },
+});
 const line = (fields: object) => `${JSON.stringify({ events: [], resumeToken: "", ...fields })}\n`;
 const put = (key: string) => [{ type: "PUT", pair: { key: btoa(key), value: "" } }];
 
@@ -29,13 +31,16 @@ const put = (key: string) => [{ type: "PUT", pair: { key: btoa(key), value: "" }
 async function fakeHost(t: TestContext, answer: (call: Call, response: ServerResponse) => object | void) {
   const calls: Call[] = [];
   const server = createServer((request, response) => {
-    void readAll(request).then((body) => {
-      const method = request.url!.split("/").pop()!;
-      const call = { method, body: JSON.parse(body || "{}") as Call["body"], headers: request.headers };
-      if (method !== "Features" && method !== "readyz") calls.push(call);
-      const reply = method === "Features" ? features : answer(call, response);
-      if (reply) response.writeHead("error" in reply ? 503 : 200).end(JSON.stringify(reply));
-    }, () => undefined);
+    void readAll(request).then(
+      (body) => {
+        const method = request.url!.split("/").pop()!;
+        const call = { method, body: JSON.parse(body || "{}") as Call["body"], headers: request.headers };
+        if (method !== "Features" && method !== "readyz") calls.push(call);
+        const reply = method === "Features" ? features : answer(call, response);
+        if (reply) response.writeHead("error" in reply ? 503 : 200).end(JSON.stringify(reply));
+      },
+      () => undefined,
+    );
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => server.close().closeAllConnections());
@@ -43,7 +48,9 @@ async function fakeHost(t: TestContext, answer: (call: Call, response: ServerRes
 }
 
 /** A host within this process, whose speed does not depend on the machine's load. */
-function fakeFetch(answer: (method: string, init: RequestInit, url: string) => object | Promise<object>): Fetch {
+function fakeFetch(
+  answer: (method: string, init: RequestInit, url: string) => object | Promise<object>,
+): Fetch {
   return async (url, init) => {
     const method = url.split("/").pop()!;
     const reply = method === "Features" ? features : await answer(method, init, url);
@@ -60,11 +67,16 @@ test("a write fails over unchanged, and calls return to the first host", async (
   const near = await fakeHost(t, () => (isReady ? {} : refusal("NOT_READY", "elsewhere")));
   const proxy = await fakeHost(t, (_, response) => void response.writeHead(502).end("Bad Gateway"));
   const far = await fakeHost(t, () => ({}));
-  const db = connect([near.endpoint, proxy.endpoint, far.endpoint], { timeoutMs, origin: "eu" }).withUser("ann");
+  const db = connect([near.endpoint, proxy.endpoint, far.endpoint], { timeoutMs, origin: "eu" }).withUser(
+    "ann",
+  );
   await db.get("a");
   await db.put("a", "1");
   assert.deepEqual([near.calls.length, far.calls.length], [1, 2]);
-  assert.deepEqual([far.calls[1]!.headers["godwit-origin"], far.calls[1]!.headers["godwit-user"]], ["eu", "ann"]);
+  assert.deepEqual(
+    [far.calls[1]!.headers["godwit-origin"], far.calls[1]!.headers["godwit-user"]],
+    ["eu", "ann"],
+  );
   await connect([proxy.endpoint, far.endpoint], { timeoutMs }).put("b", "2");
   assert(far.calls[2]!.body.requestId);
   assert.deepEqual(proxy.calls[1]!.body, far.calls[2]!.body);
@@ -84,10 +96,16 @@ test("a refusal after a broken connection leaves the outcome unknown", async (t)
 test("timeouts and cancellations say whether a write may have been applied", async () => {
   const silent = connect("fake", { timeoutMs: 150, fetch: fakeFetch((_, init) => silence(init)) });
   await assert.rejects(silent.put("a", ""), { reason: "UNAVAILABLE", maybeApplied: true });
-  await assert.rejects(silent.transact((tx) => tx.put("a", "")), { reason: "UNAVAILABLE", maybeApplied: true });
+  await assert.rejects(
+    silent.transact((tx) => tx.put("a", "")),
+    { reason: "UNAVAILABLE", maybeApplied: true },
+  );
   await assert.rejects(silent.get("a"), { reason: "UNAVAILABLE", maybeApplied: false });
   await assert.rejects(silent.watch("a").next(), { reason: "UNAVAILABLE" });
-  await assert.rejects(silent.put("a", "", { signal: AbortSignal.abort() }), { reason: "CANCELLED", maybeApplied: false });
+  await assert.rejects(silent.put("a", "", { signal: AbortSignal.abort() }), {
+    reason: "CANCELLED",
+    maybeApplied: false,
+  });
   const abort = new AbortController();
   const cancelling = fakeFetch((_, init) => {
     setImmediate(() => abort.abort());
@@ -108,36 +126,67 @@ test("an attempt carries the ticket of its turn, and conflicts end at the timeou
     return reads ? { results: [{ pairs: [], proof: "proof" }], ticket } : { ticket: "turn" };
   });
   const db = connect("fake", { timeoutMs: 1, fetch });
-  await assert.rejects(db.transact((tx) => tx.get("a")), { reason: "CONFLICT", maybeApplied: false });
+  await assert.rejects(
+    db.transact((tx) => tx.get("a")),
+    { reason: "CONFLICT", maybeApplied: false },
+  );
   assert.deepEqual(tickets.slice(0, 5), ["Read ", "Commit ", "Read place", "Read turn", "Commit turn"]);
 });
 
 test("a cluster that lacks a feature is asked to upgrade", async () => {
   const db = connect("fake", { fetch: () => Promise.resolve(Response.json({ features: ["ttl"] })) });
-  await assert.rejects(db.transact(() => assert.fail()), { reason: "NEEDS_UPGRADE" });
+  await assert.rejects(
+    db.transact(() => assert.fail()),
+    { reason: "NEEDS_UPGRADE" },
+  );
   await assert.rejects(db.watch("a").next(), { reason: "NEEDS_UPGRADE" });
 });
 
 test("a stream drops half a batch or copy, and resumes after the last whole one", async (t) => {
   const scripts = [
     [line({ resumeToken: "t1" }), line({ events: put("a"), fragment: true }), '{"events'],
-    [line({ events: put("a"), fragment: true }), line({ events: put("b"), resumeToken: "t2" }), line({ reset: true })],
-    [line({ reset: true }), line({ synced: true, resumeToken: "t3" }), line(refusal("PERMISSION_DENIED", "no"))],
+    [
+      line({ events: put("a"), fragment: true }),
+      line({ events: put("b"), resumeToken: "t2" }),
+      line({ reset: true }),
+    ],
+    [
+      line({ reset: true }),
+      line({ synced: true, resumeToken: "t3" }),
+      line(refusal("PERMISSION_DENIED", "no")),
+    ],
   ];
   const host = await fakeHost(t, (_, response) => void response.end(scripts.shift()!.join("")));
   const seen: unknown[] = [];
-  await assert.rejects(async () => {
-    for await (const { changes, resume } of connect(host.endpoint, { timeoutMs }).follow("", { resume: "t0" })) {
-      seen.push([changes.map(({ key }) => text(key)).join(""), resume]);
-    }
-  }, { reason: "PERMISSION_DENIED" });
-  assert.deepEqual(seen, [["", "t1"], ["ab", "t2"], ["", undefined], ["", undefined], ["", "t3"]]);
-  assert.deepEqual(host.calls.map(({ body }) => body.resumeToken), ["t0", "t1", undefined]);
+  await assert.rejects(
+    async () => {
+      for await (const { changes, resume } of connect(host.endpoint, { timeoutMs }).follow("", {
+        resume: "t0",
+      })) {
+        seen.push([changes.map(({ key }) => text(key)).join(""), resume]);
+      }
+    },
+    { reason: "PERMISSION_DENIED" },
+  );
+  assert.deepEqual(seen, [
+    ["", "t1"],
+    ["ab", "t2"],
+    ["", undefined],
+    ["", undefined],
+    ["", "t3"],
+  ]);
+  assert.deepEqual(
+    host.calls.map(({ body }) => body.resumeToken),
+    ["t0", "t1", undefined],
+  );
 });
 
 test("a silent stream resumes at the next host", async (t) => {
   const frozen = await fakeHost(t, (_, response) => void response.write(line({ resumeToken: "t1" })));
-  const next = await fakeHost(t, (_, response) => void response.write(line({ events: put("a"), resumeToken: "t2" })));
+  const next = await fakeHost(
+    t,
+    (_, response) => void response.write(line({ events: put("a"), resumeToken: "t2" })),
+  );
   const watch = connect([frozen.endpoint, next.endpoint], { timeoutMs }).watch("");
   await watch.next();
   t.mock.timers.enable({ apis: ["setTimeout"] });
@@ -157,7 +206,9 @@ test("a lock waits on, is renewed, and signals when renewals fail", async () => 
       if (method === "Unlock") return { released: true };
       if (method === "LockKeepAlive") return ++counts.LockKeepAlive < 3 ? {} : (failure ?? silence(init));
       claims.add(init.body);
-      return ++counts.Lock < 3 ? refusal("STILL_QUEUED", "here") : { acquired: true, token: "7", remainingMs: "0" };
+      return ++counts.Lock < 3
+        ? refusal("STILL_QUEUED", "here")
+        : { acquired: true, token: "7", remainingMs: "0" };
     });
     const held = connect("fake", { fetch }).lock("a", (lock) => once(lock.signal, "abort"), { ttlMs: 2_000 });
     await assert.rejects(held, { reason: "LOCK_LOST" });
@@ -167,12 +218,17 @@ test("a lock waits on, is renewed, and signals when renewals fail", async () => 
 
 test("credentials are sent over TLS only, and not printed", async () => {
   const sent: unknown[] = [];
-  const fetch = fakeFetch((_, init, url) => (sent.push([url, new Headers(init.headers).get("authorization")]), {}));
+  const fetch = fakeFetch(
+    (_, init, url) => (sent.push([url, new Headers(init.headers).get("authorization")]), {}),
+  );
   const db = connect("fake", { fetch, login: "ann", password: "sécret" });
   await db.get("a");
   await connect("https://fake", { fetch, token: () => Promise.resolve("new") }).get("a");
   const basic = `Basic ${Buffer.from("ann:sécret").toString("base64")}`;
-  assert.deepEqual(sent, [["https://fake:7420/v1/Get", basic], ["https://fake/v1/Get", "Bearer new"]]);
+  assert.deepEqual(sent, [
+    ["https://fake:7420/v1/Get", basic],
+    ["https://fake/v1/Get", "Bearer new"],
+  ]);
   assert.doesNotMatch(inspect(db, { depth: 9 }), /Basic|cret/);
   assert.throws(() => connect("http://fake", { fetch, token: "a" }), /need https/);
 });
@@ -200,6 +256,7 @@ test("slips are refused before any call", async () => {
     () => db.watch("a", { resume: "" }).next(),
     () => db.lock("a", () => {}, { ttlMs: 15 }),
   ];
-  for (const slip of slips) await assert.rejects(Promise.resolve().then(slip), { reason: "INVALID" }, String(slip));
+  for (const slip of slips)
+    await assert.rejects(Promise.resolve().then(slip), { reason: "INVALID" }, String(slip));
   assert.deepEqual(await db.list("", { limit: 0 }), []);
 });

@@ -28,10 +28,17 @@ function compare(type: ts.Type, name: string): void {
   }
 }
 
-for (const [table, stream] of [["Calls", ""], ["Streams", "stream "]]) {
+for (const [table, stream] of [
+  ["Calls", ""],
+  ["Streams", "stream "],
+]) {
   test(`${table} match store.proto`, () => {
-    const exported = checker.getExportsOfModule(checker.getSymbolAtLocation(program.getSourceFile(path("src/wire.ts"))!)!);
-    const methods = checker.getDeclaredTypeOfSymbol(exported.find(({ name }) => name === table)!).getProperties();
+    const exported = checker.getExportsOfModule(
+      checker.getSymbolAtLocation(program.getSourceFile(path("src/wire.ts"))!)!,
+    );
+    const methods = checker
+      .getDeclaredTypeOfSymbol(exported.find(({ name }) => name === table)!)
+      .getProperties();
     assert(methods.length > 0);
     for (const method of methods) {
       const names = new RegExp(`rpc ${method.name}\\((\\w+)\\) returns \\(${stream}(\\w+)\\)`).exec(proto);
