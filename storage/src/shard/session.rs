@@ -575,7 +575,7 @@ mod tests {
         assert_eq!(restored.open, sessions.open);
         assert_eq!(restored.by_idleness, sessions.by_idleness);
         let mut unknown = changed[1].1.clone().unwrap();
-        unknown.outcomes[0].kind = 9;
+        unknown.outcomes[0].kind = 99;
         assert!(!restored.restore(2, &unknown));
     }
 
