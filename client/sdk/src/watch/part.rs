@@ -7,9 +7,6 @@ use bytes::Bytes;
 use super::{attempt::Missed, outage::Outage, stream::WatchStream};
 use crate::{operation::KeyRange, retry::Backoff};
 
-/// A part that has failed for this long is lacking. Most changes of a home take less.
-const LACKING_AFTER: Duration = Duration::from_secs(2);
-
 /// A part and what is being done about it.
 pub(super) struct Part {
     pub(super) range: KeyRange,
@@ -115,10 +112,6 @@ impl Part {
     /// Whether it was told where it begins, so that it will miss nothing.
     pub(super) fn has_begun(&self) -> bool {
         matches!(self.state, State::Running { .. } | State::Full | State::AtCeiling)
-    }
-
-    pub(super) fn is_lacking(&self, now: Duration) -> bool {
-        self.down_since.is_some_and(|since| now >= since + LACKING_AFTER)
     }
 
     /// When something is to be done about it, on the client's clock.

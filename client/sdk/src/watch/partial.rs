@@ -7,6 +7,9 @@ use super::part::Part;
 use super::running::Watch;
 use crate::KeyRange;
 
+/// A part that has failed for this long, or for half of the deadline, is lacking. Most changes of a home take less.
+pub(super) const LACKING_AFTER: Duration = Duration::from_secs(2);
+
 /// The shards without which a watch fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Needs {
@@ -34,7 +37,7 @@ impl Watch {
     /// The keys whose shards are unavailable, in order.
     pub(crate) fn lacking(&self) -> Vec<KeyRange> {
         let now = self.now();
-        let parts = self.parts.values().filter(|part| part.is_lacking(now));
+        let parts = self.parts.values().filter(|part| self.is_lacking(part, now));
         parts.map(|part| part.range.clone()).collect()
     }
 
@@ -54,11 +57,16 @@ impl Watch {
         }
     }
 
+    fn is_lacking(&self, part: &Part, now: Duration) -> bool {
+        part.down_since
+            .is_some_and(|since| now >= since + self.lacking_after)
+    }
+
     pub(super) fn has_begun(&self) -> bool {
         let (now, goes_on) = (self.now(), self.outlasts_outage());
         self.parts
             .values()
-            .all(|part| part.has_begun() || goes_on && part.is_lacking(now))
+            .all(|part| part.has_begun() || goes_on && self.is_lacking(part, now))
     }
 
     pub(super) fn outlasts_outage(&self) -> bool {

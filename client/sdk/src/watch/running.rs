@@ -25,7 +25,7 @@ use super::{
     options::{Event, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate, common},
     outage::Outage,
     part::{Attempt, Part, State},
-    partial::Needs,
+    partial::{LACKING_AFTER, Needs},
     points::{Points, WatchItem},
 };
 use crate::{
@@ -54,6 +54,7 @@ pub struct Watch {
     /// By their first keys; together they are the watched range.
     pub(super) parts: BTreeMap<Bytes, Part>,
     pub(super) needs: Needs,
+    pub(super) lacking_after: Duration,
     /// The first key of the part that an attempt is for.
     attempts: BTreeMap<u64, Bytes>,
     next_attempt: u64,
@@ -78,6 +79,7 @@ impl Watch {
     pub(crate) fn begin(mut self, deadline: Duration) -> BoxFuture<'static, Result<Self, WatchError>> {
         Box::pin(async move {
             self.patience = deadline.max(OUTAGE_MIN);
+            self.lacking_after = LACKING_AFTER.min(deadline / 2);
             let cluster = Arc::clone(&self.cluster);
             let clock = Arc::clone(&cluster.shared.config.clock);
             let is_queued = |part: &Part| !part.has_begun() && part.is_receiving(&cluster.shared);
@@ -116,6 +118,7 @@ impl Watch {
             skip_to: Bytes::new(),
             parts: parts.into_iter().map(part).collect(),
             needs: Needs::All,
+            lacking_after: LACKING_AFTER,
             attempts: BTreeMap::new(),
             next_attempt: 0,
             told,
