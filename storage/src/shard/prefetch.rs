@@ -179,6 +179,8 @@ impl State {
     fn touch_prepared(&self, act: &Act) {
         match act {
             Act::DeleteRange(range) if self.keys.lists.get(&range.target()).is_none() => {
+                // This looks up the marker.
+                self.is_in_entity(range);
                 self.touch_range(&act.keys(), usize::MAX);
             }
             _ => self.touch_act(act),
