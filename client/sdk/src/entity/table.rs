@@ -216,13 +216,16 @@ impl Collection {
     }
 }
 
+/// Each pair with its entity's id.
+type PairsById = Vec<(String, Pair)>;
+
 impl CollectionScan {
     /// The next pairs, perhaps none; `None` after the last. After an error, the same page is read again.
     #[expect(
         clippy::should_implement_trait,
         reason = "it is asynchronous, like that of every scan"
     )]
-    pub fn next(&mut self) -> BoxFuture<'_, Result<Option<Vec<(String, Pair)>>, EntityError>> {
+    pub fn next(&mut self) -> BoxFuture<'_, Result<Option<PairsById>, EntityError>> {
         Box::pin(async move {
             if self.reading.is_empty() {
                 self.read_ahead();

@@ -211,7 +211,7 @@ async fn an_entity_with_too_many_request_ids_for_a_copy_keeps_them_in_its_own_sh
         acme.execute(op, id.into()).await.unwrap().sum
     };
     stream::iter(0..16_400)
-        .map(|number| add(number))
+        .map(&add)
         .buffer_unordered(256)
         .count()
         .await;
