@@ -104,7 +104,7 @@ impl RunOptions {
         let parts = Parts::of_swarm(self.seed, named, |part| match part {
             Part::SlowLinks | Part::EntityLearning => self.wan.is_some(),
             Part::PreviousRelease => self.previous.is_some(),
-            Part::Python => crate::swarm::has_python_client(),
+            Part::Languages => !crate::swarm::built_languages().is_empty(),
             _ => part.runs_with_processes(),
         })?;
         Ok(Self {
@@ -203,6 +203,9 @@ async fn gather(
         bail!("interrupted before the last look; left behind: {leaks:?}");
     };
     facts.left_out.extend(without_library);
+    if options.swarm.is_some() {
+        facts.left_out.extend(crate::swarm::missing_languages());
+    }
     facts.complaints.extend(complaints);
     facts.shortfalls.extend(untouched);
     facts.leaks.extend(leaks);

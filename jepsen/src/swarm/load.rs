@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
-use super::applications::{self, Run, adds, copy, entities, greedy, locks, python, ttls};
+use super::applications::{self, Run, adds, copy, entities, greedy, languages, locks, ttls};
 use super::{Part, Parts};
 use crate::record::Recorder;
 use crate::workload::{self, Connect, Encoding, ReadAll, Used, WorkloadPlan};
@@ -76,7 +76,7 @@ impl Load<'_> {
             Part::EntityShards => Run::complete(self, part, entities::own_shards::work).boxed_local(),
             Part::EntityLearning => Run::complete(self, part, entities::learning::work).boxed_local(),
             Part::EntityAppends => Run::complete(self, part, entities::appends::work).boxed_local(),
-            Part::Python => Run::complete(self, part, python::work).boxed_local(),
+            Part::Languages => Run::complete(self, part, languages::work).boxed_local(),
             Part::Greedy => Run::complete(self, part, greedy::work).boxed_local(),
             _ => return None,
         })

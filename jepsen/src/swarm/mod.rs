@@ -26,8 +26,8 @@ mod parts;
 mod restore_point;
 mod settings;
 
+pub(crate) use applications::driver::{built_languages, missing_languages};
 pub(crate) use applications::entities::{create_collection, split_key_in_slot};
-pub(crate) use applications::python::has_python_client;
 pub use coverage::Coverage;
 pub(crate) use coverage::mechanisms;
 pub(crate) use credentials::FormerUsers;

@@ -72,8 +72,9 @@ pub enum Part {
     EntityTransfers,
     /// Adds to entities, retried after a move by the SDK, and through JSON at another host
     EntityRetries,
-    /// Adds and locks through the Python client (processes only, if $PYTHON or python3 has the package)
-    Python,
+    /// Adds, registers and a lock through the clients for Python, TypeScript and Go (processes only, with the drivers
+    /// that client/conformance/build-drivers has put into $DRIVERS or target/drivers)
+    Languages,
     /// Entities of hundreds of keys that are moved by staged copies, cut by range deletions and destroyed
     EntityLarge,
     /// A copy of moving entities that follows their collection's watch
@@ -121,7 +122,7 @@ const NEEDS: [(Part, Part); 10] = [
     (Part::EntityLearning, Part::SlowLinks),
 ];
 
-/// A draw that has both keeps the first. The previous release erases less than the check demands. The Python clients are
+/// A draw that has both keeps the first. The previous release erases less than the check demands. The languages' drivers are
 /// given no certificates. Tenants speed up the workload's clock, on which a traveler's session would be single accesses.
 /// Two regions have too few hosts for five voters.
 pub(super) const CONFLICTS: &[(Part, Part)] = &[
@@ -132,7 +133,7 @@ pub(super) const CONFLICTS: &[(Part, Part)] = &[
     (Part::PreviousRelease, Part::Restore),
     (Part::PreviousRelease, Part::EntityAppends),
     (Part::PreviousRelease, Part::EntityShards),
-    (Part::Tls, Part::Python),
+    (Part::Tls, Part::Languages),
     (Part::Confinement, Part::FiveVoters),
     (Part::Tenants, Part::EntityLearning),
     (Part::ReadsLocal, Part::EntityLearning),
@@ -171,7 +172,7 @@ impl Part {
                 | Self::Json
                 | Self::Tls
                 | Self::PreviousRelease
-                | Self::Python
+                | Self::Languages
                 | Self::BackupFollow
         )
     }

@@ -29,15 +29,21 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// An acquisition without a write, which is about to be released.
-    pub(super) fn idle(run: &Run<'_>, token: u64, requested: Duration, acquired: Duration) -> Self {
+    /// An acquisition by the client of another language, which may give the lock up after half of its TTL.
+    pub(super) fn in_driver(token: u64, requested: Duration, acquired: Duration) -> Self {
         Self {
             token,
             requested,
             acquired,
-            certain_until: run.now().min(earliest_end(requested, TTL)),
+            certain_until: acquired.min(requested + TTL / 2),
             write: Fenced::Unknown,
         }
+    }
+
+    /// A write has passed the fence, so the lock was still held when it was `sent`.
+    pub(super) fn note_write(&mut self, sent: Duration, counter: i64) {
+        self.certain_until = sent;
+        self.write = Fenced::Applied(Some(counter));
     }
 }
 

@@ -11,11 +11,11 @@ use crate::swarm::applications::Run;
 use crate::verdict::Verdict;
 
 #[derive(Default)]
-pub(super) struct History(RefCell<Vec<Operation>>);
+pub(in crate::swarm) struct History(RefCell<Vec<Operation>>);
 
 impl History {
     /// Records one transaction, which ends now.
-    pub(super) fn record(
+    pub(in crate::swarm) fn record(
         &self,
         run: &Run<'_>,
         sent: Duration,
@@ -34,7 +34,10 @@ impl History {
         }
     }
 
-    pub(super) fn check(&self, checker: impl FnOnce(&[Operation]) -> Verdict) -> anyhow::Result<()> {
+    pub(in crate::swarm) fn check(
+        &self,
+        checker: impl FnOnce(&[Operation]) -> Verdict,
+    ) -> anyhow::Result<()> {
         match checker(&self.0.borrow()) {
             Verdict::Ok => Ok(()),
             verdict => Err(anyhow!("{verdict}")),
@@ -42,7 +45,7 @@ impl History {
     }
 }
 
-pub(super) fn read_of(value: Option<String>) -> Action {
+pub(in crate::swarm) fn read_of(value: Option<String>) -> Action {
     Action::Get(Outcome::Ok(Read { value, version: None }))
 }
 

@@ -2,7 +2,7 @@
 
 pub(in crate::swarm) mod appends;
 mod changes;
-mod history;
+pub(super) mod history;
 pub(in crate::swarm) mod large;
 mod latecomers;
 pub(in crate::swarm) mod learning;
