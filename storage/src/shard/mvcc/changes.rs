@@ -5,19 +5,27 @@
 //! the floor is missing, nor the version that it replaced. A replica takes versions out only at its checkpoints, and one
 //! that has not yet taken them out may still tell: a watcher that keeps up does not fail because somebody compacts up to
 //! the present.
+//!
+//! A walk that meets a run of other keys' rows asks the index for the [revisions of its own range](super::changed), and
+//! jumps to those.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::changed::{ChangedRevisions, Searched};
 use super::folded::Base;
 use super::fresh::FreshRow;
+use super::index::KeyIndex;
 use super::read::ReadError;
 use crate::shard::machine::{KeyValue, ShardRange};
 use crate::shard::record::{Kind, Row, row_key, split_row_key, unseal};
 use crate::shard::store::{Inner, ShardStore};
 use crate::shard::{bounds, cached};
 use crate::slice::Slice;
+
+/// A walk passes so many rows of other keys in a run before it jumps, which in the file reads a block anew.
+const PASSED_MAX: usize = 32;
 
 /// Which changes are asked for, and how many at once.
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +36,8 @@ pub struct ChangeQuery<'a> {
     pub start: &'a [u8],
     /// The first key beyond; `None`: to the end of the shard.
     pub end: Option<&'a [u8]>,
-    /// A page ends with the revision in which it has looked at so many changes, of any key.
+    /// A page ends with the revision in which it has looked at so many changes, of any key. Runs that it jumps out of
+    /// do not count.
     pub rows_max: usize,
     /// A page ends with the revision in which keys and values reach so many bytes.
     pub bytes_max: usize,
@@ -155,6 +164,18 @@ pub struct ChangeWalk {
     at: u64,
     /// Set once all rows of the page are read.
     through: Option<u64>,
+    /// How many of the last `rows` lay outside the query's keys.
+    passed: usize,
+    shortcut: Shortcut,
+}
+
+/// Whether a walk jumps over the changes of other keys.
+#[derive(Debug)]
+enum Shortcut {
+    Untried,
+    Open(ChangedRevisions),
+    /// The rest of the page is read row by row.
+    Closed,
 }
 
 impl ChangeWalk {
@@ -179,6 +200,8 @@ impl ChangeWalk {
             bytes: 0,
             at: query.after,
             through: None,
+            passed: 0,
+            shortcut: Shortcut::Untried,
         }
     }
 
@@ -213,13 +236,20 @@ impl ChangeWalk {
     fn read_slice(&mut self, store: &ShardStore, slice: &mut Slice) -> Result<(), ReadError> {
         let (rows, last) = {
             let inner = store.shared.read();
-            self.range = inner.state.range.clone();
+            // A merge brings keys that were not searched.
+            if self.range != inner.state.range {
+                self.range = inner.state.range.clone();
+                self.shortcut = Shortcut::Untried;
+            }
             self.hides_chunks = !inner.state.limits.is_keyspace();
             inner.check_complete(&self.start, self.end.as_deref(), self.after)?;
             inner.state.keys.base().map_or(Ok(()), Base::check)?;
             let newest = *self.newest.get_or_insert(inner.state.revision);
             if self.after >= newest {
                 self.through = Some(self.after);
+                return Ok(());
+            }
+            if !self.jump(&inner.state.keys, newest, slice) {
                 return Ok(());
             }
             let in_file = inner.saved_revision();
@@ -254,6 +284,34 @@ impl ChangeWalk {
         Ok(())
     }
 
+    /// Moves `resume` over revisions that have not changed the query's keys. False if the slice ends in the search for them.
+    fn jump(&mut self, index: &KeyIndex, newest: u64, slice: &mut Slice) -> bool {
+        if self.should_jump() {
+            self.rows -= std::mem::take(&mut self.passed);
+            if matches!(self.shortcut, Shortcut::Untried) {
+                self.shortcut = Shortcut::Open(ChangedRevisions::new(&self.start, self.resume.0, newest));
+            }
+        }
+        let Shortcut::Open(changed) = &mut self.shortcut else {
+            return true;
+        };
+        let next = match changed.search(index, self.end.as_deref(), slice) {
+            Searched::Paused => return false,
+            Searched::Complete => changed.first_from(self.resume.0),
+            Searched::Abandoned => None,
+        };
+        match next {
+            Some(revision) if revision > self.resume.0 => self.resume = (revision, self.start.clone()),
+            Some(_) => {}
+            None => self.shortcut = Shortcut::Closed,
+        }
+        true
+    }
+
+    fn should_jump(&self) -> bool {
+        self.passed >= PASSED_MAX && !matches!(self.shortcut, Shortcut::Closed)
+    }
+
     fn wants(&self, key: &[u8]) -> bool {
         bounds::contains(&self.start, self.end.as_deref(), key)
             && self.range.contains(key)
@@ -283,14 +341,14 @@ impl ChangeWalk {
         self.through = Some(last);
     }
 
-    /// Counts a row, unless the slice ends before it or the page does. The page never ends within a revision.
+    /// Counts a row, unless the slice or the page ends before it, or the walk jumps. The page never ends within a revision.
     fn has_room_for(&mut self, revision: u64, key: &[u8], slice: &Slice) -> bool {
         if revision != self.at && (self.rows >= self.rows_max || self.bytes >= self.bytes_max) {
             self.through = Some(self.at);
             return false;
         }
         self.at = revision;
-        if slice.is_spent() {
+        if slice.is_spent() || self.should_jump() {
             // A watch of a few keys skips the rest of a large revision.
             self.resume = match self.end.as_deref().is_some_and(|end| key >= end) {
                 true => (revision + 1, Bytes::new()),
@@ -299,6 +357,8 @@ impl ChangeWalk {
             return false;
         }
         self.rows += 1;
+        let is_own = bounds::contains(&self.start, self.end.as_deref(), key);
+        self.passed = if is_own { 0 } else { self.passed + 1 };
         true
     }
 

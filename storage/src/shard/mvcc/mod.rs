@@ -1,6 +1,7 @@
 //! MVCC: the key index, the versions in memory and on disk, reads at a revision, and garbage collection.
 
 pub(super) mod amount;
+mod changed;
 pub mod changes;
 pub(super) mod dead;
 pub(super) mod dying;

@@ -69,6 +69,13 @@ impl Versions {
         }
     }
 
+    /// The revisions from `first` on, ascending.
+    pub(super) fn revisions_from(&self, first: u64) -> impl Iterator<Item = u64> {
+        let older = (self.count_below(first)..self.older().len()).map(|at| self.older_at(at).revision());
+        let newest = self.head().mod_revision;
+        older.chain((newest >= first).then_some(newest))
+    }
+
     /// The revision of the version that was the newest at `revision`.
     pub(super) fn at(&self, revision: u64) -> Option<u64> {
         self.stamp_at(revision).map(Stamp::revision)

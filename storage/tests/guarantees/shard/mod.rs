@@ -18,6 +18,7 @@ mod keyspaces;
 mod leases;
 mod malformed;
 mod merges;
+mod narrow_changes;
 mod past_scans;
 mod power_cut;
 mod rewrite;
