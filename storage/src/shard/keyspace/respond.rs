@@ -74,7 +74,8 @@ impl SlicedRead for Responding {
                 if must_pause(slice) {
                     return Ok(None);
                 }
-                let mut pair = KeyValue::from(reader.read(version.clone())?);
+                let later = versions[self.next + 1..].iter().take(crate::slice::keys_max());
+                let mut pair = KeyValue::from(reader.read(version.clone(), later)?);
                 slice.visit(pair.key.len() + pair.value.len());
                 self.next += 1;
                 if request.is_some_and(|it| it.keys_only && it.sort_target() != SortTarget::Value) {

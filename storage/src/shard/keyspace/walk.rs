@@ -204,7 +204,7 @@ impl Walk {
         while !must_pause(slice)
             && let Some(version) = unread.pop_front()
         {
-            let pair = reader.read(version.clone())?;
+            let pair = reader.read(version.clone(), unread.iter())?;
             slice.visit(pair.key.len() + pair.value.len());
             visit(Seen::Read(version, pair));
         }

@@ -393,7 +393,14 @@ impl Located {
     }
 
     pub(super) fn is_in_file(&self) -> bool {
-        matches!(self.place, Place::File(_))
+        self.file().is_some()
+    }
+
+    pub(super) fn file(&self) -> Option<&RowTable> {
+        match &self.place {
+            Place::Memory(_) => None,
+            Place::File(view) => Some(view.as_ref()),
+        }
     }
 }
 

@@ -96,6 +96,15 @@ struct Selection {
     generation: u64,
 }
 
+impl Selected {
+    fn row(&self) -> Option<&Located> {
+        match self {
+            Self::Key(_) => None,
+            Self::Row(located) => Some(located),
+        }
+    }
+}
+
 impl ScanOrder {
     pub(in crate::shard) fn next<I: DoubleEndedIterator>(self, items: &mut I) -> Option<I::Item> {
         match self {
@@ -313,10 +322,13 @@ impl ShardStore {
             reader = reader.descending(&query.span.start);
         }
         page.pairs.reserve_exact(selected.len());
-        for version in selected {
+        let mut selected = selected.into_iter();
+        while let Some(version) = selected.next() {
             let mut pair = match version {
                 Selected::Key(pair) => pair,
-                Selected::Row(located) => reader.read(located)?,
+                Selected::Row(located) => {
+                    reader.read(located, selected.as_slice().iter().filter_map(Selected::row))?
+                }
             };
             if !query.admit(&mut used, pair.key.len() + pair.value.len()) {
                 page.next = Some(query.order.bound(&pair.key));

@@ -28,8 +28,8 @@ fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
     }
     checkpoint(&store);
     drop(store);
-    // The rows fill 35 blocks, and take 930 kB in the cache.
-    for (cache_bytes, misses_max) in [(4 << 20, 40), (600_000, 400)] {
+    // The rows fill 35 blocks, and take 930 kB in the cache. Whatever its size, none of the 8 pages reads a block twice.
+    for (cache_bytes, misses_max) in [(4 << 20, 40), (600_000, 320), (40_000, 320), (0, 320)] {
         let row_cache = RowCache::new(cache_bytes);
         let cached = ShardOptions {
             row_cache: row_cache.clone(),

@@ -18,7 +18,7 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 
-use super::table::StoredRow;
+use super::table::{BorrowedRow, StoredRow};
 use crate::engine::ReadEngineError;
 use crate::shard::record::{FORMAT, Kind};
 
@@ -89,6 +89,14 @@ pub(super) fn find<'b>(block_key: &[u8], block: &'b [u8], key: &[u8]) -> Option<
     }
     let (_, record) = places(block).find(|(own, _)| block[own.clone()] == *key)?;
     Some(&block[record])
+}
+
+/// The rows of the block that lies under `block_key`, in place. If it is damaged, some may be missing or out of order.
+pub(super) fn borrow_rows<'b>(block_key: &'b [u8], block: &'b [u8]) -> Vec<BorrowedRow<'b>> {
+    if !block.starts_with(&HEADER) {
+        return vec![(block_key, block)];
+    }
+    Vec::from_iter(places(block).map(|(key, record)| (&block[key], &block[record])))
 }
 
 /// The rows of the block that lies under `block_key`: slices of it.

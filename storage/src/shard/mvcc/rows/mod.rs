@@ -14,7 +14,7 @@ mod block;
 mod table;
 mod writer;
 
-pub(crate) use table::{RowTable, StoredRow, StoredRows};
+pub(crate) use table::{BorrowedRow, RowTable, StoredRow, StoredRows};
 pub(crate) use writer::{RowWriter, write_rows};
 
 /// The engine's table of blocks.

@@ -14,6 +14,9 @@ const TALLY_KEY: &[u8] = b"tally";
 /// A key and its sealed record: of a row, or of a session.
 pub(crate) type StoredRow = (Bytes, Bytes);
 
+/// A row's key and sealed record, in the engine's page.
+pub(crate) type BorrowedRow<'a> = (&'a [u8], &'a [u8]);
+
 /// The rows of a view; it keeps the view alive by itself.
 pub(crate) struct RowTable {
     pub(super) blocks: TableView,
@@ -63,6 +66,17 @@ impl RowTable {
             .look_at_first(key, unpack)?
             .transpose()?
             .unwrap_or_default())
+    }
+
+    /// What `look` makes of that block's rows, without a copy. Damage may hide some of them.
+    pub(crate) fn look_at_block<T>(
+        &self,
+        key: &[u8],
+        look: impl FnOnce(&[BorrowedRow<'_>]) -> T,
+    ) -> Result<Option<T>, ReadEngineError> {
+        self.blocks.look_at_first(key, |block_key, block| {
+            look(&block::borrow_rows(block_key, block))
+        })
     }
 
     pub(crate) fn all(&self) -> Result<StoredRows, ReadEngineError> {
