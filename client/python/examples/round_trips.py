@@ -5,26 +5,15 @@ transaction's time by the round-trip time. The program is `$GODWIT`, or else `go
 """
 
 import argparse
-import itertools
-import json
-import os
-import socket
 import statistics
-import subprocess
-import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
+from collections.abc import Callable
 
 import godwit
+import regions
 
 REGIONS = "a", "b", "c"
 COUNTERS = "clicks", "orders", "visits"
-PROGRAM = os.environ.get("GODWIT", "godwit")
-# Settings and credentials for another cluster must not apply to this one.
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("GODWIT_")}
-START_TIMEOUT_S = 180
 
 
 def update(db: godwit.Client, id: str) -> None:
@@ -48,69 +37,6 @@ def transfer(db: godwit.Client, payer: str, payee: str) -> None:
         target.put("balance", str(int(credit or 0) + 1))
 
     db.transact(pay)
-
-
-def command(endpoint: str, *arguments: str) -> str:
-    line = [PROGRAM, "--connect", endpoint, *arguments]
-    return subprocess.run(line, env=ENVIRONMENT, check=True, capture_output=True, text=True).stdout
-
-
-def wait_for(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + START_TIMEOUT_S
-    while time.monotonic() < deadline:
-        with suppress(subprocess.CalledProcessError):
-            if condition():
-                return
-        time.sleep(0.5)
-    raise TimeoutError(f"waited {START_TIMEOUT_S} s for {what}")
-
-
-def free_endpoints() -> dict[str, str]:
-    with ExitStack() as stack:
-        held = {region: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for region in REGIONS}
-        return {region: f"127.0.0.1:{each.getsockname()[1]}" for region, each in held.items()}
-
-
-@contextmanager
-def hosts(directory: Path, rtt_ms: int) -> Iterator[dict[str, str]]:
-    """Yields the endpoint of each region, whose one zone has its name."""
-    endpoints, matrix, zones = free_endpoints(), directory / "rtt.csv", directory / "zones.csv"
-    pairs = itertools.combinations(REGIONS, 2)
-    matrix.write_text("from,to,rtt_ms\n" + "".join(f"{one},{other},{rtt_ms}\n" for one, other in pairs))
-    zones.write_text("address,zone\n" + "".join(f"{at},{zone}\n" for zone, at in endpoints.items()))
-    shared = [f"--join={','.join(endpoints.values())}", f"--rtt-matrix={matrix}", f"--rtt-addresses={zones}"]
-    with ExitStack() as stack:
-        for name, at in endpoints.items():
-            own = [f"--data-dir={directory / name}", f"--listen={at}", f"--region={name}", f"--zone={name}"]
-            log = stack.enter_context((directory / f"{name}.log").open("w"))
-            host = subprocess.Popen(
-                [PROGRAM, "serve", *own, *shared], env=ENVIRONMENT, stdout=log, stderr=log
-            )
-            stack.enter_context(host)
-            stack.callback(host.kill)
-        yield endpoints
-
-
-def is_settled(endpoint: str) -> bool:
-    """Whether each shard has a voter in each region, and none is moving."""
-    replicas = json.loads(command(endpoint, "admin", "replicas", "--json"))["replicas"]
-    voters = [each["shard_id"] for each in replicas if each["role"] in ("leader", "voter")]
-    status = json.loads(command(endpoint, "admin", "status", "--json"))
-    is_replicated = all(voters.count(each["shard_id"]) == len(REGIONS) for each in replicas)
-    return len(set(voters)) > 1 and is_replicated and status["migrations_active"] == 0
-
-
-def has_slots(endpoint: str) -> bool:
-    """Whether each region leads a shard for its entities."""
-    shards = json.loads(command(endpoint, "admin", "shards", "--json"))["shards"]
-    return len({each["home"] for each in shards if each["start"].startswith("users/at/")}) == len(REGIONS)
-
-
-def initialize(endpoint: str) -> None:
-    wait_for("the hosts", lambda: command(endpoint, "init", "--hosts=3") is not None)
-    wait_for("the replicas", lambda: is_settled(endpoint))
-    command(endpoint, "collection", "create", "users")
-    wait_for("the slots", lambda: has_slots(endpoint) and is_settled(endpoint))
 
 
 def create_user(endpoint: str, id: str) -> None:
@@ -144,8 +70,8 @@ def main() -> None:
     flags = parser.parse_args()
     if flags.rtt_ms < 1 or flags.runs < 1:
         parser.error("--rtt-ms and --runs must be at least 1")
-    with tempfile.TemporaryDirectory() as directory, hosts(Path(directory), flags.rtt_ms) as endpoints:
-        initialize(endpoints[REGIONS[0]])
+    with regions.cluster({name: name for name in REGIONS}, lambda *_: flags.rtt_ms, "users") as hosts:
+        endpoints = {zone: host.endpoint for zone, host in hosts.items()}
         print(f"Round trips of {flags.rtt_ms} ms: the median of {flags.runs} runs, and their range")
         for home in REGIONS:
             runs = [measure(endpoints, home, run) for run in range(flags.runs)]
