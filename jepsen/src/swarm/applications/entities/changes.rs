@@ -1,12 +1,13 @@
 //! A copy of a part of one entity of [`watch`](super::watch), which is listed and then follows `changes`.
 //!
-//! It pauses for several moves, and resumes by token at any client. A listing is one page, so no event may repeat it.
+//! It pauses for several moves, and resumes by token at any client. It begins only from a listing of one page, which
+//! no event may repeat.
 
 use std::cell::{Cell, RefCell};
 
 use anyhow::ensure;
 use client::KeyRange;
-use client::entity::{Change, Entity, EntityChanges, EntityError, ResumeToken};
+use client::entity::{Change, Entity, EntityChanges, EntityError, Pair, ResumeToken};
 
 use super::regions::Regions;
 use super::watch::{Contents, apply};
@@ -88,13 +89,25 @@ impl<'a> Reader<'a> {
         let entity = self.entity().passive();
         let page = entity.scan(KeyRange::prefix(prefix), 0).await?;
         ensure!(page.next.is_none(), "the listing has several pages");
-        let pairs = page.pairs.into_iter();
-        let contents = pairs.map(|pair| ((entity.id().to_owned(), pair.key), pair.value));
-        Ok((contents.collect(), page.resume_token))
+        Ok((contents_of(&entity, page.pairs), page.resume_token))
+    }
+
+    /// The followed keys may have outgrown one page since they were listed.
+    async fn stored(&self) -> anyhow::Result<Contents> {
+        let entity = self.entity().passive();
+        let (mut range, mut contents) = (KeyRange::prefix(self.prefix.get()), Contents::new());
+        loop {
+            let page = entity.scan(range.clone(), 0).await?;
+            contents.extend(contents_of(&entity, page.pairs));
+            let Some(next) = page.next else {
+                return Ok(contents);
+            };
+            range.start = next;
+        }
     }
 
     pub(super) async fn compare(&self) -> anyhow::Result<()> {
-        let (stored, _) = self.list(self.prefix.get()).await?;
+        let stored = self.stored().await?;
         let copy = self.copy.borrow();
         for key in copy.keys().chain(stored.keys()) {
             let (own, stored) = (copy.get(key), stored.get(key));
@@ -109,4 +122,9 @@ impl<'a> Reader<'a> {
     fn entity(&self) -> Entity {
         self.regions.entity(self.regions.any_client(), self.number)
     }
+}
+
+fn contents_of(entity: &Entity, pairs: Vec<Pair>) -> Contents {
+    let placed = |pair: Pair| ((entity.id().to_owned(), pair.key), pair.value);
+    pairs.into_iter().map(placed).collect()
 }
