@@ -6,8 +6,7 @@
 //! that has not yet taken them out may still tell: a watcher that keeps up does not fail because somebody compacts up to
 //! the present.
 //!
-//! A walk that meets a run of other keys' rows asks the index for the [revisions of its own range](super::changed), and
-//! jumps to those.
+//! A walk that meets a run of other keys' rows asks the index for the revisions of its own range, and jumps to those.
 
 use std::collections::VecDeque;
 
