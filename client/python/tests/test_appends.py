@@ -1,7 +1,9 @@
 """Appends, alone and in transactions. `a/` and `z/` lie in different shards."""
 
 import asyncio
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -15,7 +17,7 @@ from godwit import (
     UnsupportedError,
     UsageError,
 )
-from godwit.testing import DevCluster
+from godwit.testing import DevCluster, dev_cluster
 from support import TIMEOUT_S, Proxy, eventually
 
 
@@ -55,9 +57,15 @@ def test_an_append_whose_reply_is_lost_returns_its_keys(
     assert writing.result() == [pair.key for pair in db.scan()]
 
 
-def test_entities_append_with_asyncio(godwit_cluster: DevCluster, db: Client) -> None:
-    godwit_cluster.run("collection", "create", "rooms")
+@pytest.fixture
+def rooms(tmp_path: Path) -> Iterator[DevCluster]:
+    """A cluster of its own: the collection's directory would show in other tests' scans."""
+    with dev_cluster(tmp_path) as cluster:
+        cluster.run("collection", "create", "rooms")
+        yield cluster
 
+
+def test_entities_append_with_asyncio(rooms: DevCluster) -> None:
     async def restart(tx: AsyncTransaction) -> PendingKey:
         room = tx.entity("rooms", "hall")
         room.append("m/", "dropped")
@@ -65,16 +73,17 @@ def test_entities_append_with_asyncio(godwit_cluster: DevCluster, db: Client) ->
         return room.append("m/", "last")
 
     async def post() -> tuple[list[bytes], bytes]:
-        async with AsyncClient(godwit_cluster.endpoints, timeout=TIMEOUT_S) as client:
+        async with AsyncClient(rooms.endpoints, timeout=TIMEOUT_S) as client:
             room = client.entity("rooms", "hall")
             keys = await asyncio.gather(*(room.append("m/", "") for _ in range(10)))
             return keys, (await client.transact(restart)).key
 
     keys, last = asyncio.run(post())
     assert len(set(keys)) == 10
-    room = db.entity("rooms", "hall")
-    assert max(keys) < last < (later := room.append("m/", "later"))
-    assert [(pair.key, pair.value) for pair in room.scan()] == [(last, b"last"), (later, b"later")]
+    with Client(rooms.endpoints, timeout=TIMEOUT_S) as db:
+        room = db.entity("rooms", "hall")
+        assert max(keys) < last < (later := room.append("m/", "later"))
+        assert [(pair.key, pair.value) for pair in room.scan()] == [(last, b"last"), (later, b"later")]
 
 
 def test_an_older_host_gets_no_append() -> None:
