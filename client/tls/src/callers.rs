@@ -19,15 +19,21 @@ pub(crate) struct CallerVerifier {
 }
 
 pub(crate) fn key_id(der: &[u8]) -> Option<Vec<u8>> {
-    let body = x509_cert::Certificate::from_der(der).ok()?.tbs_certificate;
-    let (_, id) = body.get::<SubjectKeyIdentifier>().ok()??;
-    Some(id.0.into_bytes())
+    let certificate = x509_cert::Certificate::from_der(der).ok()?;
+    let (_, id) = certificate
+        .tbs_certificate()
+        .get_extension::<SubjectKeyIdentifier>()
+        .ok()??;
+    Some(id.0.as_bytes().to_vec())
 }
 
 fn issuer_key_id(der: &[u8]) -> Option<Vec<u8>> {
-    let body = x509_cert::Certificate::from_der(der).ok()?.tbs_certificate;
-    let (_, issuer) = body.get::<AuthorityKeyIdentifier>().ok()??;
-    Some(issuer.key_identifier?.into_bytes())
+    let certificate = x509_cert::Certificate::from_der(der).ok()?;
+    let (_, issuer) = certificate
+        .tbs_certificate()
+        .get_extension::<AuthorityKeyIdentifier>()
+        .ok()??;
+    Some(issuer.key_identifier?.as_bytes().to_vec())
 }
 
 impl ClientCertVerifier for CallerVerifier {

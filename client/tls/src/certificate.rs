@@ -79,24 +79,25 @@ pub fn parse_serial(text: &str) -> Option<String> {
 impl Certificate {
     /// Parses one certificate.
     pub fn parse(der: CertificateDer<'static>) -> Result<Self, Problem> {
-        let body = x509_cert::Certificate::from_der(&der)?.tbs_certificate;
+        let parsed = x509_cert::Certificate::from_der(&der)?;
+        let body = parsed.tbs_certificate();
         let names = body
-            .get::<SubjectAltName>()?
+            .get_extension::<SubjectAltName>()?
             .map_or(Vec::new(), |(_, names)| names.0);
         let is_authority = body
-            .get::<BasicConstraints>()?
+            .get_extension::<BasicConstraints>()?
             .is_some_and(|(_, constraints)| constraints.ca);
         Ok(Self {
             der,
             identity: if is_authority {
                 Identity::Authority
             } else {
-                identity(&body, &names)
+                identity(body, &names)
             },
-            serial: parse_serial(&body.serial_number.to_string()).unwrap_or_default(),
+            serial: parse_serial(&body.serial_number().to_string()).unwrap_or_default(),
             addresses: names.iter().filter_map(address).collect(),
-            validity: body.validity,
-            version: body.version,
+            validity: *body.validity(),
+            version: body.version(),
         })
     }
 
@@ -110,6 +111,7 @@ impl Certificate {
         let Validity {
             not_before,
             not_after,
+            ..
         } = self.validity;
         match UnixTime::now().as_secs() {
             now if now > self.expires_s() => Err(Problem::Expired(not_after.to_string())),
@@ -149,8 +151,10 @@ fn identity(body: &TbsCertificate, names: &[GeneralName]) -> Identity {
 }
 
 fn common_name(body: &TbsCertificate) -> Option<String> {
-    let attributes = body.subject.0.iter().flat_map(|part| part.0.iter());
-    let mut names = attributes.filter(|attribute| attribute.oid == COMMON_NAME);
+    let mut names = body
+        .subject()
+        .iter()
+        .filter(|attribute| attribute.oid == COMMON_NAME);
     let name = &names.next().filter(|_| names.next().is_none())?.value;
     let is_text = matches!(
         name.tag(),

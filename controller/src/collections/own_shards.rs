@@ -25,7 +25,7 @@ const ROUNDS_PER_SWEEP: u64 = 20;
 impl Collections {
     pub(crate) async fn follow_locators(&self) {
         let mut connected = None;
-        for round in 0_u64.. {
+        for round in 0..=u64::MAX {
             sleep(PAUSE).await;
             let records = Vec::from_iter(self.term.state().own_shards().cloned());
             if records.is_empty() {

@@ -103,7 +103,7 @@ impl<'a> FormerUsers<'a> {
             return;
         }
         let ending = async {
-            for number in WAITING_USERS.. {
+            for number in WAITING_USERS..=usize::MAX {
                 sleep(TURN).await;
                 self.end_user().await;
                 self.add_user(number).await;

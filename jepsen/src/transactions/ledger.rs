@@ -120,7 +120,7 @@ impl Actor<'_> {
 
     /// A put that failed may still arrive, so counting goes on under a new name.
     pub(super) async fn count_in_order(&mut self) {
-        for series in 0_u64.. {
+        for series in 0..=u64::MAX {
             let name = format!("counter-{series}");
             for (value, place) in (1_u64..).flat_map(|value| COUNTERS.map(|place| (value, place))) {
                 if place == COUNTERS[0] {

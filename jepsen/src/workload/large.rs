@@ -22,7 +22,7 @@ pub(super) fn expand(value: String) -> String {
         .fold(0_u64, |seed, byte| seed.rotate_left(7) ^ u64::from(byte));
     let mut chance = Chance::new(seed);
     let mut padded = Vec::with_capacity(bytes + size_of::<u64>());
-    padded.extend(value.bytes().chain([b' ']));
+    padded.extend(value.bytes().chain(*b" "));
     while padded.len() < bytes {
         // Eight of the characters from `@` to `O`.
         let letters = (chance.draw() & 0x0f0f_0f0f_0f0f_0f0f) | 0x4040_4040_4040_4040;

@@ -61,7 +61,7 @@ impl Authority {
     pub fn open(files: &KeyPairFiles) -> Result<Self, Error> {
         let (trusted, key) = (read_certificates(&files.certificate)?, signing_key(&files.key)?);
         let has_key = |body: TbsCertificate| {
-            body.subject_public_key_info.subject_public_key.raw_bytes() == key.public_key_raw()
+            body.subject_public_key_info().subject_public_key.raw_bytes() == key.public_key_raw()
         };
         let certificate = trusted.into_iter().find(|ca| body(&ca.der).is_some_and(has_key));
         Ok(Self {
@@ -104,7 +104,7 @@ impl Authority {
         params.use_authority_key_identifier_extension =
             matches!(issuer.key_identifier_method, KeyIdMethod::PreSpecified(_));
         let made = params.signed_by(&key, &Issuer::new(issuer, &self.key))?;
-        if body(made.der()).is_none_or(|made| made.issuer != own.subject) {
+        if body(made.der()).is_none_or(|made| made.issuer() != own.subject()) {
             return Err(Error::ForeignSubject);
         }
         if !has_key {
@@ -128,14 +128,19 @@ fn signing_key(path: &Path) -> Result<KeyPair, Error> {
 }
 
 pub(crate) fn body(der: &[u8]) -> Option<TbsCertificate> {
-    Some(x509_cert::Certificate::from_der(der).ok()?.tbs_certificate)
+    Some(
+        x509_cert::Certificate::from_der(der)
+            .ok()?
+            .tbs_certificate()
+            .clone(),
+    )
 }
 
 /// The CA's name and key id in rcgen's types. Verifiers compare both byte by byte.
 fn issuer_params(ca: &TbsCertificate) -> Option<CertificateParams> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    for attribute in ca.subject.0.iter().flat_map(|part| part.0.iter()) {
+    for attribute in ca.subject().iter() {
         let text = str::from_utf8(attribute.value.value()).ok()?;
         let value = match attribute.value.tag() {
             Tag::PrintableString => DnValue::PrintableString(text.try_into().ok()?),
@@ -147,8 +152,8 @@ fn issuer_params(ca: &TbsCertificate) -> Option<CertificateParams> {
             value,
         );
     }
-    if let Some((_, id)) = ca.get::<SubjectKeyIdentifier>().ok()? {
-        params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.into_bytes());
+    if let Some((_, id)) = ca.get_extension::<SubjectKeyIdentifier>().ok()? {
+        params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.as_bytes().to_vec());
     }
     Some(params)
 }

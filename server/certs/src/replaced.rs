@@ -12,7 +12,8 @@ const EXTENSION: &str = "replaced";
 
 /// The unexpired certificates of the same key that `file` held before `present`.
 pub fn predecessors(file: &Path, present: &Certificate) -> Result<Vec<Certificate>, Error> {
-    let key = |certificate: &Certificate| body(&certificate.der).map(|body| body.subject_public_key_info);
+    let key =
+        |certificate: &Certificate| body(&certificate.der).map(|body| body.subject_public_key_info().clone());
     let mut earlier = replaced(file)?;
     earlier.retain(|found| found != present && key(found) == key(present));
     Ok(earlier)

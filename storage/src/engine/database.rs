@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use redb::{Database, ReadableDatabase, StorageBackend, WriteTransaction};
+use redb::{BackendError, Database, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use super::error::{OpenEngineError, ReadEngineError, WriteEngineError, shielded};
 use super::read::ReadView;
@@ -219,23 +219,23 @@ struct Backend {
 }
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        self.pieces.file().len()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.pieces.file().len()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.pieces.read(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.pieces.read(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.pieces.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.pieces.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.pieces.commit()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.pieces.commit()?)
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.pieces.write(offset, bytes)
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
+        Ok(self.pieces.write(offset, bytes)?)
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use redb::{
-    AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata, StorageError,
-    TableError, TableHandle,
+    OwnedAccessGuard, OwnedRange, ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata,
+    StorageError, TableError, TableHandle,
 };
 
 use super::database::OpenDatabase;
@@ -111,7 +111,7 @@ impl TableView {
         let (start, end) = (keys.start_bound().cloned(), keys.end_bound().cloned());
         let rows = match &self.table {
             Some(table) if !is_empty(start, end) => {
-                let rows = shielded(|| table.range::<&[u8]>((start, end)));
+                let rows = shielded(|| table.range_owned((start, end)));
                 Some(rows.map_err(ReadEngineError::Corrupt)??)
             }
             _ => None,
@@ -125,16 +125,16 @@ impl TableView {
 
 /// The rows of a range as (key, value), from either end.
 pub struct Rows {
-    rows: Option<redb::Range<'static, ByteKey, &'static [u8]>>,
+    rows: Option<OwnedRange<ByteKey, &'static [u8]>>,
     _database: Arc<OpenDatabase>,
 }
 
-type StoredRow = Result<(AccessGuard<'static, ByteKey>, AccessGuard<'static, &'static [u8]>), StorageError>;
+type StoredRow = Result<(OwnedAccessGuard<ByteKey>, OwnedAccessGuard<&'static [u8]>), StorageError>;
 
 impl Rows {
     fn step(
         &mut self,
-        advance: impl FnOnce(&mut redb::Range<'static, ByteKey, &'static [u8]>) -> Option<StoredRow>,
+        advance: impl FnOnce(&mut OwnedRange<ByteKey, &'static [u8]>) -> Option<StoredRow>,
     ) -> Option<Result<(Bytes, Bytes), ReadEngineError>> {
         let rows = self.rows.as_mut()?;
         let copied = Bytes::copy_from_slice;

@@ -325,7 +325,7 @@ impl Entity {
         }
         let (source, target) = (self.marker(old.slot), self.marker(new.slot));
         // Seeded bug B89: a move leaves the request ids behind.
-        let moved_from = Some(source.stored_range(b"", b"")).filter(|_| !seeded_bug::is_on("B89"));
+        let moved_from = (!seeded_bug::is_on("B89")).then(|| source.stored_range(b"", b""));
         let terms = carrier.carry(attempt, &source, &target).await?;
         let recorded = |terms| Terms {
             request: Some((id.clone(), target.key.clone())),

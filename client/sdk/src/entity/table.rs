@@ -83,7 +83,7 @@ impl Collection {
         let snapshot = self.snapshot_at(snapshot)?;
         Ok(CollectionScan {
             collection: self.clone(),
-            start: Some(start).filter(|_| limit > 0),
+            start: (limit > 0).then_some(start),
             left: limit,
             reading: JoinSet::new(),
             _keeping: snapshot.as_ref().map(Snapshot::keep_reading),

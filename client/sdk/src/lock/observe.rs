@@ -87,7 +87,6 @@ impl Observer {
     }
 
     /// The results of [`next`](Self::next), up to the first error.
-    #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, Result<Option<Leader>, LockError>> {
         stream::try_unfold(self, |mut observer| async move {
             Ok(Some((observer.next().await?, observer)))

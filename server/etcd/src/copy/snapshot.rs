@@ -13,6 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
+use digest_io::IoWrapper;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use placement::Keyspace;
 use prost::Message;
@@ -150,10 +151,10 @@ impl Reader {
     /// Reads the whole file once to check it.
     pub fn open(path: &Path) -> Result<Self, ReadError> {
         let (mut file, length) = open_past_magic(path)?;
-        let mut checksum = Sha256::new_with_prefix(MAGIC);
+        let mut checksum = IoWrapper(Sha256::new_with_prefix(MAGIC));
         let rest = length - (MAGIC.len() + CHECKSUM_BYTES) as u64;
         io::copy(&mut file.by_ref().take(rest), &mut checksum)?;
-        if read_array::<CHECKSUM_BYTES>(&mut file)? != checksum.finalize()[..] {
+        if read_array::<CHECKSUM_BYTES>(&mut file)? != checksum.0.finalize()[..] {
             return Err(ReadError::Damaged);
         }
         file.seek(SeekFrom::Start(MAGIC.len() as u64))?;

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom};
 
+use digest_io::IoWrapper;
 use godwit_etcdpb::KeyValue;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -172,11 +173,11 @@ fn verify_checksum(file: &mut (impl Read + Seek)) -> Result<bool, Error> {
         return Ok(false);
     }
     require(bytes % BLOCK_BYTES == CHECKSUM_BYTES, "it ends within a page")?;
-    let (mut actual, mut expected) = (Sha256::new(), [0; CHECKSUM_BYTES as usize]);
+    let (mut actual, mut expected) = (IoWrapper(Sha256::new()), [0; CHECKSUM_BYTES as usize]);
     file.rewind()?;
     io::copy(&mut file.by_ref().take(bytes - CHECKSUM_BYTES), &mut actual)?;
     file.read_exact(&mut expected)?;
-    require(actual.finalize()[..] == expected, "its checksum does not match").map(|()| true)
+    require(actual.0.finalize()[..] == expected, "its checksum does not match").map(|()| true)
 }
 
 fn leading_number(bytes: &[u8]) -> Result<i64, Error> {

@@ -94,7 +94,7 @@ pub(crate) fn load_given(
         if !path.is_file() {
             return Err(ConfigError::NoFile(path.to_owned()));
         }
-        figment = figment.merge(Toml::file_exact(path));
+        figment = figment.merge(Toml::file(path).search(false).required(true));
     }
     let defaults = figment.clone();
     for setting in environment_settings(environment).iter().chain(flags) {
@@ -260,8 +260,8 @@ impl Provider for Layer {
 fn unreadable(figment: &Figment, error: figment::Error) -> ConfigError {
     let fault = |error: figment::Error| {
         let field = error.path.join(".");
-        let source = match &error.metadata {
-            Some(metadata) => describe(metadata),
+        let source = match error.origins().first() {
+            Some(origin) => describe(&origin.metadata),
             None => source_of(figment, &field),
         };
         Fault {

@@ -15,7 +15,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Probes peers for as long as the host runs.
 pub(crate) async fn measure_round_trips(host: Host) {
     let Some(raft) = host.raft() else { return };
-    for round in 1.. {
+    for round in 1..=u64::MAX {
         // Steps of the golden ratio spread evenly, and fall into step with no period.
         tokio::time::sleep(Duration::from_millis(PAUSE_MS_MIN + round * 309 % 500)).await;
         for (peer, sampled) in host.probe_targets() {

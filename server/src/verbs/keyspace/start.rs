@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 pub(super) async fn report_wait(hosts: &ConnectArgs, created: Option<&str>) -> Infallible {
     let admin = AdminClient::new(security::client_config(&hosts.connect));
     let (Some(name), Ok(admin)) = (created, admin) else {
-        return std::future::pending().await;
+        match std::future::pending::<Infallible>().await {}
     };
     let mut reported = String::new();
     loop {

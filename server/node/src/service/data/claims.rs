@@ -159,7 +159,7 @@ fn misnamed<'k>(collections: &[CollectionRoute], start: &'k [u8], end: &[u8]) ->
             !is_of_layout && client::KeyRange::prefix(start.to_vec()).end == end
         }
     };
-    Some((str::from_utf8(name).ok()?, str::from_utf8(id).ok()?)).filter(|_| is_within)
+    is_within.then_some((str::from_utf8(name).ok()?, str::from_utf8(id).ok()?))
 }
 
 /// Refuses to create an entity in a collection that does not exist, as a client with an old shard map would.

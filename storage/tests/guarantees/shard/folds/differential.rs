@@ -298,9 +298,11 @@ impl World {
             limit: 1 << entries.chance.below(9),
             ..ScanQuery::of(KeyRun::new(
                 &start,
-                &Some(end.clone())
-                    .filter(|_| !entries.chance.one_in(4))
-                    .unwrap_or_default(),
+                &if entries.chance.one_in(4) {
+                    Default::default()
+                } else {
+                    end.clone()
+                },
             ))
         };
         let changes = ChangeQuery {
