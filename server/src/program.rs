@@ -118,7 +118,6 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
         // Without the flush below, which would wait for a reader that hangs.
         Command::Serve(mut args) => {
             args.assignments.splice(..0, cli.credentials.assignments());
-            crate::serve::restart_if_memory_is_small(&args);
             return Ok(crate::serve::serve(*args).await.map(|()| 0)?);
         }
         Command::Cert(args) => Ok(security::cert(&cli.connect, &cli.credentials, &args)

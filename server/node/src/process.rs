@@ -54,7 +54,22 @@ pub(crate) fn boot_clock() -> std::time::Duration {
 pub fn do_without_huge_pages() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::thread::disable_transparent_huge_pages(true)?;
+    // Otherwise the allocator returns freed memory only in whole huge pages.
+    mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
     Ok(())
+}
+
+/// Lets the allocator of a host with little memory return freed memory sooner, unless the operator has chosen a delay.
+///
+/// By default mimalloc keeps it for a second, which under large writes is more than such a host uses.
+pub(crate) fn fit_allocator_to(memory_bytes_max: u64) {
+    const SMALL_MEMORY_BYTES: u64 = 1 << 30;
+    const PURGE_DELAY_MS: std::ffi::c_long = 10;
+    if (1..SMALL_MEMORY_BYTES).contains(&memory_bytes_max)
+        && std::env::var_os("MIMALLOC_PURGE_DELAY").is_none()
+    {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MS);
+    }
 }
 
 /// How this very program is started again, up to the verb: programs that hold all of `godwit` have it as a verb of theirs.

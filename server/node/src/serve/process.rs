@@ -127,6 +127,7 @@ pub async fn run(
     if let Err(error) = process::raise_open_files_limit() {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
+    process::fit_allocator_to(config.limits.memory_bytes_max);
     if !config.huge_pages
         // What replicas reserve and do not use would be in memory with each huge page that it lies in.
         && let Err(error) = process::do_without_huge_pages()
