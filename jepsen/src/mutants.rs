@@ -123,7 +123,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 118] = [
+const MUTANTS: [Mutant; 119] = [
     of(
         "B1",
         &[
@@ -345,6 +345,7 @@ const MUTANTS: [Mutant; 118] = [
     of("B177", &[Recipe::Script("appends-keep-their-order")]),
     of("B178", &[Recipe::Script("entities-take-their-shards")]),
     of("B179", &[Recipe::ClusterTests("own_shards::an_idle_entity")]),
+    of("B180", &[Recipe::Entities]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

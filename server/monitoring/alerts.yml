@@ -114,6 +114,13 @@ groups:
         annotations:
           summary: "Shards are no longer split automatically."
           description: "Raise shards.count_max, or add a host if it is not set."
+      - alert: GodwitRequestIdsFull
+        expr: godwit_alarms{kind="request_ids"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A shard is full of request ids, and writes with new ones wait."
+          description: "Update the clients, or send the ids in lanes."
       - alert: GodwitDiskStalled
         expr: godwit_alarms{kind="slow_disk"} > 0
         labels: {severity: critical}

@@ -143,7 +143,11 @@ impl Put {
     pub(crate) fn set_receipt(&mut self, id: &[u8], index: usize) {
         let Some(name) = id.first_chunk() else { return };
         let step = RECEIPT_STEP.wrapping_mul(index as u128 + 1);
-        let mut receipt = u128::from_be_bytes(*name)
+        // The ids of a lane share their name, and their receipts must not.
+        let content = id[name.len()..]
+            .first_chunk()
+            .map_or(0, |it| u64::from_be_bytes(*it));
+        let mut receipt = (u128::from_be_bytes(*name) ^ u128::from(content))
             .wrapping_add(step)
             .to_be_bytes()
             .to_vec();

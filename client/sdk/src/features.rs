@@ -71,6 +71,8 @@ pub enum Feature {
     CollectionCreate,
     /// Watches of a collection that begin while a part of it is unavailable.
     PartialFeeds,
+    /// Request ids that replace the last one of their lane.
+    Lanes,
 }
 
 impl Feature {
@@ -99,6 +101,7 @@ impl Feature {
         Self::Login,
         Self::CollectionCreate,
         Self::PartialFeeds,
+        Self::Lanes,
     ];
 
     /// Its name in errors and in the `Features` call of plain gRPC.
@@ -128,6 +131,7 @@ impl Feature {
             Self::Login => "login",
             Self::CollectionCreate => "collection_create",
             Self::PartialFeeds => "partial_feeds",
+            Self::Lanes => "lanes",
         }
     }
 
@@ -147,7 +151,8 @@ impl Feature {
             | Self::Unconfirmed
             | Self::Login
             | Self::CollectionCreate
-            | Self::PartialFeeds => 9,
+            | Self::PartialFeeds
+            | Self::Lanes => 9,
             Self::LargeEntities | Self::Passive => 8,
             _ => 7,
         }

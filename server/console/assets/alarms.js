@@ -20,6 +20,7 @@ const TITLES = {
   MOVES: ({ total }) => `${count(total, "shard")} failing to move`,
   CAPACITY: ({ total }) => `${count(total, "host")} at capacity`,
   SHARDCAP: () => "Shards are no longer split",
+  REQUESTIDS: ({ total }) => `${count(total, "shard")} full of request ids`,
   SLOWDISK: ({ total }) => `${count(total, "disk")} stalled`,
   DEGRADED: ({ total }) => `${count(total, "host")} degraded`,
   EXPOSED: ({ total }) => `${count(total, "host")} open to anyone`,

@@ -62,6 +62,10 @@ pub(crate) enum InvalidRequest {
     Missing(&'static str),
     #[error("{0} is not allowed in an operation of a transaction")]
     InTransaction(&'static str),
+    #[error(
+        "a request_id that begins with `godwit-lane/` must go on with a name, `/` and a number below 2^40"
+    )]
+    Lane,
     #[error("request_id has {bytes} bytes, and the limit is {limit}")]
     LongRequestId { bytes: usize, limit: usize },
     #[error("the request has {count} {what}, and the limit is {limit}")]

@@ -29,7 +29,7 @@ pub(crate) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<Leas
         }
         .into());
     }
-    let digest = request_id::of(&request.request_id, &request)?;
+    let digest = request_id::unnumbered(&request.request_id, &request)?;
     let bits = request_id::lease_bits(&call, &request.request_id);
     let digest = &request_id::for_lease(digest, call.user_name.as_deref(), bits);
     let drawn = digest

@@ -13,9 +13,40 @@ use crate::error::{CallError, InvalidRequest};
 
 const BYTES_MAX: usize = 128;
 const NAME_BYTES: usize = 16;
+/// Begins an id of the form `godwit-lane/LANE/NUMBER/TEXT`.
+const LANE_PREFIX: &str = "godwit-lane/";
+const NUMBER_BYTES: usize = 5;
 
 /// Checks a request id and returns the value of `Mutation.request_id`; empty if there is no id.
 pub(crate) fn of(id: &str, request: &impl Message) -> Result<Bytes, CallError> {
+    let Some(rest) = id.strip_prefix(LANE_PREFIX).filter(|_| id.len() <= BYTES_MAX) else {
+        return unnumbered(id, request);
+    };
+    let mut parts = rest.splitn(3, '/');
+    let (lane, number) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let number = number
+        .parse::<u64>()
+        .ok()
+        .filter(|number| number >> (8 * NUMBER_BYTES) == 0);
+    let number = number
+        .filter(|_| !lane.is_empty())
+        .ok_or(InvalidRequest::Lane)?
+        .to_be_bytes();
+    // The request has the whole id, so copies of one process, which differ only in `TEXT`, are told apart.
+    let digest = digest(&id[..LANE_PREFIX.len() + lane.len()], request);
+    let (name, content) = digest.split_at(NAME_BYTES);
+    Ok([
+        name,
+        &number[number.len() - NUMBER_BYTES..],
+        &content[NUMBER_BYTES..],
+        &[1],
+    ]
+    .concat()
+    .into())
+}
+
+/// The same, but an id of a lane counts as any other, with a name of its own.
+pub(crate) fn unnumbered(id: &str, request: &impl Message) -> Result<Bytes, CallError> {
     match id.len() {
         0 => Ok(Bytes::new()),
         1..=BYTES_MAX => Ok(digest(id, request)),
@@ -87,5 +118,16 @@ mod tests {
             format!("{:x}", digest("abc", &())),
             "ba7816bf8f01cfea414140de5dae2223e3b0c44298fc1c14"
         );
+    }
+
+    #[test]
+    fn the_ids_of_a_lane_share_a_name_and_sort_by_number() {
+        let ids = ["a/255", "a/256/x/y", "a/1099511627775/"]
+            .map(|id| of(&format!("{LANE_PREFIX}{id}"), &()).unwrap());
+        assert!(ids.is_sorted() && ids.iter().all(|id| id[..NAME_BYTES] == ids[0][..NAME_BYTES]));
+        assert_eq!(ids[1][NAME_BYTES..], [0, 0, 0, 1, 0, 0xfc, 0x1c, 0x14, 1]);
+        for bad in ["", "a", "/1", "a/x", "a/-1", "a/1099511627776"] {
+            assert!(of(&format!("{LANE_PREFIX}{bad}"), &()).is_err(), "{bad}");
+        }
     }
 }

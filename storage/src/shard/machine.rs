@@ -492,6 +492,9 @@ impl State {
             // Seeded bug B8: a mutation that was executed before is executed again.
             Standing::Executed(remembered) if !seeded_bug::is_on("B8") => Ok(Admission::Replay(remembered)),
             Standing::New | Standing::Executed(_) => {
+                if self.rules < Rules::V9 && super::is_numbered(self.request_id_of(mutation)) {
+                    return Err(Refusal::Invalid);
+                }
                 let reserve = match mutation.is_within_share {
                     Some(true) if self.rules >= Rules::V6 => REQUEST_IDS_RESERVE,
                     _ => 0,

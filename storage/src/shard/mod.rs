@@ -97,7 +97,9 @@ pub use mvcc::row_cache::{RowCache, RowCacheStats};
 pub use mvcc::scan::{Overflow, ScanContent, ScanOrder, ScanPage, ScanQuery};
 pub use mvcc::sweep::{Removals, Sweep, SweepLimits};
 pub use record::UnsealError;
-pub use request_ids::{EXPORTED_ID_BYTES, EXPORTED_IDS_MAX, REQUEST_ID_LIFE_MS, REQUEST_IDS_MAX};
+pub use request_ids::{
+    EXPORTED_ID_BYTES, EXPORTED_IDS_MAX, REQUEST_ID_LIFE_MS, REQUEST_IDS_MAX, is_numbered,
+};
 pub use reshard::intake::Intake;
 pub use reshard::merge::{Absorb, AbsorbError, Freeze, MergeStep, Thaw};
 pub use reshard::split::{Heir, SPLIT_BASE, Split, Successor};

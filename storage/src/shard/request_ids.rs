@@ -4,6 +4,10 @@
 //! mutation with that id, in whatever session. An id is never dropped before [`REQUEST_ID_LIFE_MS`] have passed
 //! on [`State::request_clock_ms`]: a full table refuses new ids instead. Splits copy the table and merges unite it.
 //!
+//! A [numbered](is_numbered) id stands for all earlier ones of its name, which is that of a lane: a client's series of
+//! writes, one at a time. Executing it removes those, and a late copy of one is refused. So a lane takes one record at
+//! any rate, and no write runs twice however long a copy is delayed within the life of the lane's last id.
+//!
 //! The records share the session table of the file and of snapshots, under longer keys. A key begins with the
 //! time of execution, so that a checkpoint appends at one place and deletes at another.
 
@@ -38,6 +42,27 @@ const FLOOR_KIND: u32 = 11;
 /// [`NAME_BYTES`] that name the request, then a digest of its content.
 type Id = [u8; 24];
 
+/// In a numbered id, so many bytes after the name are its number, in big-endian order. The digest has the rest.
+const NUMBER_BYTES: usize = 5;
+
+/// Whether a mutation's id is an [`Id`] followed by the byte 1, which needs [`Rules::V9`](super::Rules::V9).
+pub fn is_numbered(id: &[u8]) -> bool {
+    matches!(id.get(size_of::<Id>()..), Some([1]))
+}
+
+fn parse(id: &[u8]) -> Option<Id> {
+    match is_numbered(id) {
+        true => id.first_chunk().copied(),
+        false => id.try_into().ok(),
+    }
+}
+
+/// The id with all but its first bytes set to `filler`.
+fn padded(mut id: Id, kept: usize, filler: u8) -> Id {
+    id[kept..].fill(filler);
+    id
+}
+
 /// The key of a stored record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequestKey {
@@ -66,7 +91,9 @@ pub(crate) struct RequestIds {
     outcomes: BTreeMap<Id, (Remembered, u64)>,
     /// Exactly one key for each outcome.
     by_age: BTreeSet<RequestKey>,
-    /// Added or removed since the last checkpoint.
+    /// Added since the last checkpoint. One that is removed before the next never reaches the file.
+    added: BTreeSet<RequestKey>,
+    /// Other keys at which the file may differ.
     changed: BTreeSet<RequestKey>,
 }
 
@@ -88,33 +115,47 @@ impl State {
     }
 }
 
+impl super::ShardStore {
+    /// Whether new request ids are refused, but for the reserve and for lanes that the shard knows.
+    pub fn is_full_of_request_ids(&self) -> bool {
+        self.shared.read().state.request_ids.outcomes.len() >= REQUEST_IDS_MAX
+    }
+}
+
 impl RequestIds {
     /// The outcome to replay, or `None` if the mutation may be executed. An empty `id` is no id.
     pub(crate) fn admit(&self, id: &[u8], reserve: usize) -> Result<Option<Remembered>, Refusal> {
         if id.is_empty() {
             return Ok(None);
         }
-        let id = Id::try_from(id).map_err(|_| Refusal::Invalid)?;
+        let (is_numbered, id) = (is_numbered(id), parse(id).ok_or(Refusal::Invalid)?);
         if let Some((outcome, _)) = self.outcomes.get(&id) {
             return Ok(Some(*outcome));
         }
-        let (mut first, mut last) = (id, id);
-        first[NAME_BYTES..].fill(0);
-        last[NAME_BYTES..].fill(u8::MAX);
-        if self.outcomes.range(first..=last).next().is_some() {
-            return Err(Refusal::RequestIdReused);
-        }
-        match self.outcomes.len() < REQUEST_IDS_MAX + reserve {
-            true => Ok(None),
-            false => Err(Refusal::TooManyRequestIds),
+        let namesakes = padded(id, NAME_BYTES, 0)..=padded(id, NAME_BYTES, u8::MAX);
+        match self.outcomes.range(namesakes).next_back() {
+            Some((last, _)) if is_numbered && *last < padded(id, NAME_BYTES + NUMBER_BYTES, 0) => Ok(None),
+            // Seeded bug B180: a late copy of a lane's earlier write is executed.
+            Some(_) if is_numbered && crate::seeded_bug::is_on("B180") => Ok(None),
+            Some(_) => Err(Refusal::RequestIdReused),
+            None if self.outcomes.len() < REQUEST_IDS_MAX + reserve => Ok(None),
+            None => Err(Refusal::TooManyRequestIds),
         }
     }
 
     pub(crate) fn remember(&mut self, id: &[u8], executed_ms: u64, outcome: Remembered) {
-        let Ok(id) = id.try_into() else { return };
+        let (is_numbered, Some(id)) = (is_numbered(id), parse(id)) else {
+            return;
+        };
+        // A merge or an entity's move can have brought several, and later ones too.
+        let earlier = padded(id, NAME_BYTES, 0)..id;
+        while is_numbered && let Some((&id, &(_, executed_ms))) = self.outcomes.range(earlier.clone()).next()
+        {
+            self.remove(RequestKey { executed_ms, id });
+        }
         let key = RequestKey { executed_ms, id };
         if self.insert(key, outcome) {
-            self.changed.insert(key);
+            self.added.insert(key);
         }
     }
 
@@ -124,9 +165,7 @@ impl RequestIds {
             let Some(key) = self.by_age.first().copied().filter(is_expired) else {
                 return;
             };
-            self.by_age.remove(&key);
-            self.outcomes.remove(&key.id);
-            self.changed.insert(key);
+            self.remove(key);
         }
     }
 
@@ -208,8 +247,12 @@ impl RequestIds {
     }
 
     /// The records to write at a checkpoint; `None`: to delete.
+    ///
+    /// The newest comes first. Ids lie just before the first session, and if that record exceeds a page, redb gives a
+    /// page of its own to each key that is inserted next to it.
     pub(crate) fn take_changed(&mut self) -> Vec<(RequestKey, Option<SessionBody>)> {
-        let changed = std::mem::take(&mut self.changed).into_iter();
+        self.changed.append(&mut self.added);
+        let changed = std::mem::take(&mut self.changed).into_iter().rev();
         changed
             .map(|key| (key, self.by_age.contains(&key).then(|| self.body(&key))))
             .collect()
@@ -251,6 +294,14 @@ impl RequestIds {
             self.by_age.insert(key);
         }
         is_new
+    }
+
+    fn remove(&mut self, key: RequestKey) {
+        self.by_age.remove(&key);
+        self.outcomes.remove(&key.id);
+        if !self.added.remove(&key) {
+            self.changed.insert(key);
+        }
     }
 
     fn body(&self, key: &RequestKey) -> SessionBody {
@@ -327,6 +378,41 @@ mod tests {
         assert_eq!(full.admit(b"short", 0), Err(Refusal::Invalid));
     }
 
+    fn numbered(lane: usize, number: u8, content: u8) -> Vec<u8> {
+        [
+            &id(lane, 0)[..NAME_BYTES],
+            &[0, 0, 0, 0, number],
+            &[content; 3],
+            &[1],
+        ]
+        .concat()
+    }
+
+    #[test]
+    fn a_lane_goes_on_in_a_full_table_and_writes_only_its_last_id() {
+        let mut table = RequestIds::default();
+        for number in 1..=100 {
+            table.remember(&numbered(0, number, 0), 0, outcome(number.into()));
+        }
+        assert_eq!((table.count(), table.take_changed().len()), (1, 1));
+        let others = (1..REQUEST_IDS_MAX).map(|name| (id(name, 0), (outcome(1), 0)));
+        table.outcomes.extend(others);
+        assert_eq!(table.admit(&numbered(0, 101, 0), 0), Ok(None));
+        assert_eq!(
+            table.admit(&numbered(REQUEST_IDS_MAX, 1, 0), 0),
+            Err(Refusal::TooManyRequestIds)
+        );
+    }
+
+    #[test]
+    fn a_late_move_forgets_no_later_id_that_it_carries() {
+        let (mut source, mut target) = (RequestIds::default(), RequestIds::default());
+        source.remember(&numbered(0, 9, 0), 0, outcome(0));
+        target.import(&source.export([0; 8], 0).unwrap(), 0);
+        target.remember(&numbered(0, 8, 0), 0, outcome(1));
+        assert_eq!(target.admit(&numbered(0, 9, 0), 0), Ok(Some(outcome(0))));
+    }
+
     #[test]
     fn exported_ids_keep_their_outcome_and_age_under_another_clock() {
         let (mut source, mut target) = (RequestIds::default(), RequestIds::default());
@@ -347,6 +433,40 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_lane_runs_each_number_once_and_in_order_across_restarts_and_failed_checkpoints(
+            steps in prop::collection::vec((0..3_usize, 0..12_u8, 0..2_u8, 0..2_u64, 0..6_u8), 1..80),
+        ) {
+            let (mut table, mut file, mut now_ms) = (RequestIds::default(), BTreeMap::new(), 0);
+            let mut model: BTreeMap<usize, (u8, u8, u64)> = BTreeMap::new();
+            for (lane, number, content, pause, event) in steps {
+                now_ms += pause * REQUEST_ID_LIFE_MS / 8;
+                table.expire(now_ms);
+                model.retain(|_, (_, _, at_ms)| now_ms <= *at_ms + REQUEST_ID_LIFE_MS);
+                let expected = match model.get(&lane) {
+                    Some(&(last, first, at_ms)) if (last, first) == (number, content) => Ok(Some(outcome(at_ms))),
+                    Some(&(last, ..)) if last >= number => Err(Refusal::RequestIdReused),
+                    _ => Ok(None),
+                };
+                prop_assert_eq!(table.admit(&numbered(lane, number, content), 0), expected);
+                if expected == Ok(None) {
+                    table.remember(&numbered(lane, number, content), now_ms, outcome(now_ms));
+                    model.insert(lane, (number, content, now_ms));
+                }
+                if event == 0 {
+                    let unwritten = table.take_changed();
+                    table.mark_changed(unwritten.into_iter().map(|(key, _)| key));
+                } else if event == 1 {
+                    file.extend(table.take_changed());
+                    table = RequestIds::default();
+                    for (key, body) in &file {
+                        prop_assert!(body.iter().all(|body| table.restore(&key.encode(), body)));
+                    }
+                }
+                prop_assert_eq!(table.count(), model.len() as u64);
+            }
+        }
+
         #[test]
         fn an_id_runs_once_in_its_life_across_restarts_and_merges(
             steps in prop::collection::vec((0..4_usize, 0..2_u8, 0..3_u64, 0..4_u8), 1..60),

@@ -4,6 +4,7 @@ mod calls;
 mod contract;
 mod copies;
 mod failures;
+mod lanes;
 mod latency;
 mod locks;
 mod outcomes;

@@ -187,11 +187,12 @@ impl Heir {
     ) -> Result<(), CreateShardError> {
         let checkpoint = checkpoint_body(&estate.state, Some(self.mark.clone()));
         Ok(engine.write(Durability::Synced, |tx| {
-            for (id, body) in estate.state.sessions.bodies() {
-                let key = id.to_be_bytes();
+            // In the order of their keys, so that no id is inserted next to a large session.
+            for (key, body) in estate.state.request_ids.records() {
                 tx.put(SESSIONS, &key, &seal(Kind::Session, &key, &body))?;
             }
-            for (key, body) in estate.state.request_ids.records() {
+            for (id, body) in estate.state.sessions.bodies() {
+                let key = id.to_be_bytes();
                 tx.put(SESSIONS, &key, &seal(Kind::Session, &key, &body))?;
             }
             write_meta(tx, owner, &checkpoint)

@@ -21,6 +21,7 @@ mod merges;
 mod narrow_changes;
 mod past_scans;
 mod power_cut;
+mod request_ids;
 mod rewrite;
 mod scripts;
 mod scrub;

@@ -42,6 +42,7 @@ pub(in crate::swarm) async fn work(run: &Run<'_>) {
         for number in (0..usize::MAX).take_while(|_| run.is_on()) {
             drop(Box::pin(retry_after_deletion(regions, format!("deleted-{number}"))).await);
             drop(Box::pin(retry_creation_and_pin(regions, format!("created-{number}"))).await);
+            drop(Box::pin(overtake_in_lane(regions, format!("lane-{number}"))).await);
             run.pause(2_000).await;
         }
     };
@@ -143,12 +144,50 @@ async fn retry_creation_and_pin(regions: &Regions<'_>, name: String) -> anyhow::
     Ok(entity.destroy().await.map(drop)?)
 }
 
+/// Fails only if a call does. Nobody else uses the name.
+async fn overtake_in_lane(regions: &Regions<'_>, name: String) -> anyhow::Result<()> {
+    let (run, entity) = (regions.run, regions.entity(&regions.clients[0], &name));
+    anyhow::ensure!(regions.clients[0].supports(client::Feature::Lanes).await?);
+    let add = async |number| {
+        let id = format!("godwit-lane/{name}/{number}");
+        post_add_as(run, run.below(usize::MAX), &entity, 1, id).await
+    };
+    for number in 1..=3 {
+        let first = add(number).await?;
+        if run.below(2) == 0 {
+            regions.move_away(&name).await;
+        }
+        // A late copy of an earlier write. It is refused, or replayed by a shard that has it from before a merge.
+        drop(add(number - 1).await);
+        let (second, stored) = (add(number).await?, entity.get(KEY).await?);
+        let stored = stored.map(|pair| text(&pair.value));
+        if (first, second, &stored) != (number, number, &Some(number.to_string())) {
+            let error =
+                anyhow!("add {number} of a lane returned {first}, then {second}, and left {stored:?}");
+            run.report(entity.name(), Err(error));
+            break;
+        }
+    }
+    run.note("json-lanes");
+    Ok(entity.destroy().await.map(drop)?)
+}
+
 async fn post_add(run: &Run<'_>, host: usize, entity: &Entity, delta: i64) -> anyhow::Result<i64> {
+    post_add_as(run, host, entity, delta, format!("{}+{delta}", entity.id())).await
+}
+
+async fn post_add_as(
+    run: &Run<'_>,
+    host: usize,
+    entity: &Entity,
+    delta: i64,
+    request_id: String,
+) -> anyhow::Result<i64> {
     let request = EntityAddRequest {
         entity: entity.name().to_owned(),
         key: KEY.into(),
         delta,
-        request_id: format!("{}+{delta}", entity.id()),
+        request_id,
         ..Default::default()
     };
     let response: EntityAddResponse = run.json_client(host).call("EntityAdd", request).await?;

@@ -27,10 +27,11 @@ pub(crate) enum AlarmKind {
     Moves,
     Capacity,
     ShardCap,
+    RequestIds,
 }
 
 impl AlarmKind {
-    pub(crate) const ALL: [Self; 22] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::NoController,
         Self::Unavailable,
         Self::HostDown,
@@ -53,6 +54,7 @@ impl AlarmKind {
         Self::Moves,
         Self::Capacity,
         Self::ShardCap,
+        Self::RequestIds,
     ];
 
     /// The label in `godwit_alarms`.
@@ -80,6 +82,7 @@ impl AlarmKind {
             Self::Moves => "moves",
             Self::Capacity => "capacity",
             Self::ShardCap => "shard_cap",
+            Self::RequestIds => "request_ids",
         }
     }
 
@@ -225,6 +228,10 @@ impl AlarmKind {
             Self::ShardCap => {
                 "Shards are no longer split automatically. Restart the hosts with a higher `shards.count_max`, or \
                  add a host if it is not set. At its maximum, raise `shards.bytes_max` and merge shards."
+            }
+            Self::RequestIds => {
+                "Writes with new request ids wait. Update the clients, or send the ids in lanes. Otherwise divide the \
+                 load with `godwit admin split`."
             }
             Self::Stuck => {
                 "The shard cannot move before its merge ends. Add another host, stop this one, and run `godwit \

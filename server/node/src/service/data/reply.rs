@@ -222,7 +222,7 @@ fn refused(id: u64, refusal: Refusal) -> Reply {
         Refusal::FutureRevision => (Code::FutureRevision, "the revision lies ahead of the shard"),
         Refusal::RequestIdReused => (
             Code::Invalid,
-            "this request id was already used for a different request",
+            "this request id was already used for a different request, or its lane has a later one",
         ),
         Refusal::TooManyRequestIds => {
             let (count, seconds) = (
@@ -232,7 +232,7 @@ fn refused(id: u64, refusal: Refusal) -> Reply {
             return error(
                 id,
                 Code::Overloaded,
-                format!("a shard accepts {count} request ids in {seconds} s"),
+                format!("a shard accepts {count} request ids in {seconds} s: send them in lanes"),
             );
         }
         Refusal::NoLease => (Code::NoLease, "the shard has no such lease, or it has ended"),

@@ -4,6 +4,7 @@ use bytesize::ByteSize;
 use client::proto::{Alarm, KeyspaceUsage};
 use placement::{HostState, ShardId};
 use raft::RaftHost;
+use storage::shard::{REQUEST_ID_LIFE_MS, REQUEST_IDS_MAX};
 
 use crate::host::{AlarmKind, Host};
 use crate::replicas::Replicas;
@@ -38,6 +39,7 @@ pub(super) fn alarms(host: &Host, replicas: &Replicas, scrubber: &Scrubber) -> i
         .chain(unreadable(host))
         .chain(unknown_keyspaces(host, replicas))
         .chain(snapshots(host))
+        .chain(request_ids(host))
         .chain(keyspace_usage(host).into_iter().filter_map(quota))
 }
 
@@ -189,6 +191,20 @@ fn snapshots(host: &Host) -> impl Iterator<Item = Alarm> {
             shard_id: failing.shard.0,
             ..AlarmKind::Snapshot.at(failing.to, detail)
         }
+    })
+}
+
+fn request_ids(host: &Host) -> impl Iterator<Item = Alarm> {
+    let now_ms = host.now_ms();
+    let full = host.shards_where(|local| {
+        local.group.is_leader()
+            && local.store.is_full_of_request_ids()
+            // Only entries let ids expire, so a shard without writes stays full.
+            && now_ms.saturating_sub(local.store.clock_ms()) < REQUEST_ID_LIFE_MS
+    });
+    full.into_iter().map(|local| {
+        let detail = format!("the shard holds {REQUEST_IDS_MAX} request ids");
+        AlarmKind::RequestIds.of(local.group.id(), detail)
     })
 }
 
