@@ -1,6 +1,10 @@
+// typescript-eslint needs the API of TypeScript 6, so package.json installs that as `typescript`. `tsc` is
+// TypeScript 7, from `@typescript/native`.
+
+import { defineConfig } from "eslint/config";
 import tseslint from "typescript-eslint";
 
-export default tseslint.config(
+export default defineConfig(
   { ignores: ["build", "dist"] },
   tseslint.configs.recommended,
   {

@@ -3,7 +3,6 @@
 //
 // With `godwit dev` running: npm ci && npm run chat [-- HOST:PORT]
 
-import { pathToFileURL } from "node:url";
 import { connect, text } from "godwit";
 import type { Bytes, Client, Pair } from "godwit";
 
@@ -95,4 +94,4 @@ async function main(endpoints = "127.0.0.1:7420"): Promise<void> {
   await closeWorkspace(db, team);
 }
 
-if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) await main(process.argv[2]);
+if (import.meta.main) await main(process.argv[2]);

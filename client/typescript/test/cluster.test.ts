@@ -4,14 +4,14 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { after, test } from "node:test";
 import { promisify } from "node:util";
 import { connect, text } from "godwit";
 import type { Batch, Change, Fetch, Pair, Transaction } from "godwit";
-import * as chat from "../examples/chat.js";
-import { path, startCluster, until } from "./dev.js";
+import * as chat from "../examples/chat.ts";
+import { path, startCluster, until } from "./dev.ts";
 
 const { endpoint, stop } = await startCluster();
 after(stop);
@@ -123,8 +123,7 @@ test("entities and collections", async () => {
   await rex.moveTo(region);
   await rex.unpin();
   assert.deepEqual((await pets.entities().next()).value, { id: "rex", region, pinned: false });
-  const rows = [];
-  for await (const { id, key } of pets.scan({ snapshot: true })) rows.push([id, text(key)]);
+  const rows = await Array.fromAsync(pets.scan({ snapshot: true }), ({ id, key }) => [id, text(key)]);
   assert.deepEqual(rows, [["rex", "age"]]);
   await assert.rejects(connect(endpoint, { origin: "mars", timeoutMs }).get("key"), { reason: "INVALID" });
   assert.deepEqual([await rex.destroy(), await rex.destroy()], [true, false]);
@@ -267,7 +266,7 @@ test("a lost lock fences writes, and fails its call", async () => {
 });
 
 test("the chat works", async () => {
-  const output = await node(path("build/examples/chat.js"), endpoint);
+  const output = await node(path("examples/chat.ts"), endpoint);
   assert.equal(output, "ann@example.org: hello\nann@example.org: hello | bob@example.org: hi\n");
   const team = await chat.signUp(db, "eve");
   await assert.rejects(chat.signUp(db, "eve"), /taken/);
@@ -296,13 +295,12 @@ test("the chat works", async () => {
 test("the guide's code compiles and runs", async () => {
   const guide = readFileSync(path("../../docs/guide/typescript.md"), "utf8");
   const code = [...guide.matchAll(/```ts\n(.*?)```/gs)].map((block) => block[1]).join("\n");
-  writeFileSync(path("build/guide.mts"), code.replace("127.0.0.1:7420", endpoint));
-  const flags = "--strict --skipLibCheck --target es2022 --module nodenext --types node".split(" ");
-  await node(path("node_modules/typescript/bin/tsc"), ...flags, path("build/guide.mts"));
-  assert.equal(
-    await node(path("build/guide.mjs")),
-    "2 books\nann balance 15\nann cart 2 books\nbob balance 5\n",
-  );
+  const program = path("build/guide.ts");
+  mkdirSync(path("build"), { recursive: true });
+  writeFileSync(program, code.replace("127.0.0.1:7420", endpoint));
+  const flags = "--ignoreConfig --noEmit --strict --skipLibCheck --module nodenext --types node".split(" ");
+  await node(path("node_modules/@typescript/native/bin/tsc"), ...flags, program);
+  assert.equal(await node(program), "2 books\nann balance 15\nann cart 2 books\nbob balance 5\n");
 });
 
 test("the conformance driver runs its commands", async (t) => {

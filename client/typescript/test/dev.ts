@@ -6,10 +6,9 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 
 /** A path relative to the package. */
-export const path = (name: string) => fileURLToPath(new URL(`../../${name}`, import.meta.url));
+export const path = (name: string) => join(import.meta.dirname, "..", name);
 
 export async function until(condition: () => boolean | Promise<boolean>): Promise<void> {
   const deadline = Date.now() + 120_000;

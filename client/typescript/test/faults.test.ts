@@ -11,7 +11,7 @@ import type { TestContext } from "node:test";
 import { inspect } from "node:util";
 import { connect, text } from "godwit";
 import type { Fetch } from "godwit";
-import { until } from "./dev.js";
+import { until } from "./dev.ts";
 
 interface Call {
   method: string;
@@ -257,6 +257,6 @@ test("slips are refused before any call", async () => {
     () => db.lock("a", () => {}, { ttlMs: 15 }),
   ];
   for (const slip of slips)
-    await assert.rejects(Promise.resolve().then(slip), { reason: "INVALID" }, String(slip));
+    await assert.rejects(Promise.try(slip), { reason: "INVALID" }, String(slip));
   assert.deepEqual(await db.list("", { limit: 0 }), []);
 });

@@ -2,20 +2,24 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { test } from "node:test";
-import ts from "typescript";
-import { path } from "./dev.js";
+import { after, test } from "node:test";
+import { API } from "@typescript/native/sync";
+import type { Type, TypeReference } from "@typescript/native/sync";
+import { path } from "./dev.ts";
 
 const proto = readFileSync(path("../proto/godwit/store/v1/store.proto"), "utf8").replace(/\/\/.*/g, "");
-const program = ts.createProgram([path("src/wire.ts")], { lib: ["lib.es5.d.ts"], types: [] });
-const checker = program.getTypeChecker();
+const api = new API();
+after(() => api.close());
+const program = api.createProgram([path("src/wire.ts")], { lib: ["lib.es5.d.ts"], strictNullChecks: false });
+const { checker } = program.getProject();
+const exported = checker.getExportsOfModule(checker.getSymbolOfSourceFile(path("src/wire.ts"))!);
 const SCALARS: Record<string, string> = { bool: "boolean", uint32: "number" };
 
 function message(name: string): string | undefined {
   return proto.split(/^(?=message )/m).find((part) => part.startsWith(`message ${name} {`));
 }
 
-function compare(type: ts.Type, name: string): void {
+function compare(type: Type, name: string): void {
   for (const property of type.getProperties()) {
     const field = property.name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
     const [, repeated, kind] = new RegExp(`(repeated )?([\\w.]+) ${field} =`).exec(message(name)!) ?? [];
@@ -33,9 +37,6 @@ for (const [table, stream] of [
   ["Streams", "stream "],
 ]) {
   test(`${table} match store.proto`, () => {
-    const exported = checker.getExportsOfModule(
-      checker.getSymbolAtLocation(program.getSourceFile(path("src/wire.ts"))!)!,
-    );
     const methods = checker
       .getDeclaredTypeOfSymbol(exported.find(({ name }) => name === table)!)
       .getProperties();
@@ -43,7 +44,7 @@ for (const [table, stream] of [
     for (const method of methods) {
       const names = new RegExp(`rpc ${method.name}\\((\\w+)\\) returns \\(${stream}(\\w+)\\)`).exec(proto);
       assert(names, `there is no method ${method.name}`);
-      const types = checker.getTypeArguments(checker.getTypeOfSymbol(method) as ts.TypeReference);
+      const types = checker.getTypeArguments(checker.getTypeOfSymbol(method) as TypeReference);
       types.forEach((type, index) => compare(type, names[index + 1]!));
     }
   });
