@@ -1,5 +1,6 @@
 // The client, and its handles for collections and entities.
 
+import { createContext } from "./context.js";
 import { invalid } from "./errors.js";
 import { endpointUrl, Hosts } from "./hosts.js";
 import { Keys } from "./keys.js";
@@ -10,7 +11,7 @@ import type { Batch, Change, WatchOptions } from "./stream.js";
 import { transact } from "./transaction.js";
 import type { Transaction } from "./transaction.js";
 import { CALL_OPTIONS, TIMEOUT_MAX_MS, Transport } from "./transport.js";
-import type { CallOptions, Context, Fetch } from "./transport.js";
+import type { CallOptions, Fetch } from "./transport.js";
 import {
   checkOptions,
   collectionName,
@@ -40,11 +41,6 @@ export interface ConnectOptions {
   password?: string;
   /** Replaces the global one, as for a private CA or a client certificate. It must obey `init.signal`. */
   fetch?: Fetch;
-  /**
-   * A `new AsyncLocalStorage()`. With it, a write through the client is refused anywhere in a transaction
-   * function, and without it only before the function's first `await`.
-   */
-  context?: Context;
 }
 
 export interface EntityLocation {
@@ -66,7 +62,7 @@ const MOVE_ATTEMPT_MS = 60_000;
 
 /** Makes a client, without contacting a host. List the nearest endpoint first. It needs no closing. */
 export function connect(endpoints: string | readonly string[], options: ConnectOptions = {}): Client {
-  checkOptions(options, "timeoutMs", "origin", "user", "token", "login", "password", "fetch", "context");
+  checkOptions(options, "timeoutMs", "origin", "user", "token", "login", "password", "fetch");
   const authorization = authorizationOf(options);
   const list = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
   const urls = list.map((endpoint) => endpointUrl(endpoint, authorization ? "https" : "http"));
@@ -94,7 +90,7 @@ export function connect(endpoints: string | readonly string[], options: ConnectO
     timeoutMs: duration("timeoutMs", options.timeoutMs ?? TIMEOUT_MS, 1, TIMEOUT_MAX_MS),
     headers,
     authorization,
-    context: options.context ?? synchronousContext(),
+    context: createContext(),
     features: new Set(),
   });
   return new Client(transport);
@@ -283,20 +279,4 @@ function authorizationOf({ token, login, password }: ConnectOptions): (() => Pro
   }
   const header = `Basic ${encode(`${login}:${password}`)}`;
   return () => Promise.resolve(header);
-}
-
-/** Web runtimes have no standard way to follow a function across an `await`. */
-function synchronousContext(): Context {
-  let current: unknown;
-  return {
-    getStore: () => current,
-    run(store, callback) {
-      current = store;
-      try {
-        return callback();
-      } finally {
-        current = undefined;
-      }
-    },
-  };
 }

@@ -4,6 +4,7 @@
 // proofs of all that it has read. The hosts overlay the buffered writes on reads, and queue the attempts by
 // their ticket.
 
+import type { Running } from "./context.js";
 import { GodwitError, hasReason, invalid } from "./errors.js";
 import type { Lock } from "./lock.js";
 import { CALL_OPTIONS } from "./transport.js";
@@ -42,10 +43,10 @@ class Attempt {
   readonly locks = new Set<Lock>();
   readonly passive = new Set<string>();
   readonly #proofs = new Set<string>();
+  readonly #running: Running = { isOpen: true };
   #queue: QueuedRead[] = [];
   #pendingReads = 0;
   #failedRead: { error: unknown } | undefined;
-  #isOpen = true;
 
   constructor(
     private readonly transport: Transport,
@@ -54,7 +55,7 @@ class Attempt {
   ) {}
 
   checkOpen(): void {
-    if (!this.#isOpen)
+    if (!this.#running.isOpen)
       throw new GodwitError("USAGE", "the transaction's function has ended: await all its work");
   }
 
@@ -75,11 +76,9 @@ class Attempt {
   }
 
   async run<T>(body: (tx: Transaction) => T | Promise<T>): Promise<{ value: T } | { error: unknown }> {
-    const { context, hosts } = this.transport.settings;
+    const { context } = this.transport.settings;
     try {
-      const value = await context.run({ hosts, isOpen: () => this.#isOpen }, () =>
-        body(new Transaction(this)),
-      );
+      const value = await context.run(this.#running, () => body(new Transaction(this)));
       if (this.#pendingReads > 0)
         throw new GodwitError("USAGE", "the function returned before its reads: await them");
       // A function that has caught a read's error has acted on something that no proof covers.
@@ -87,7 +86,7 @@ class Attempt {
     } catch (error) {
       return { error };
     } finally {
-      this.#isOpen = false;
+      this.#running.isOpen = false;
     }
   }
 
@@ -122,7 +121,7 @@ class Attempt {
         const { results, ticket } = await this.transport.call("Read", request, this.options);
         this.ticket ||= ticket;
         for (const result of results) {
-          if (this.#isOpen) this.#proofs.add(result.proof);
+          if (this.#running.isOpen) this.#proofs.add(result.proof);
           this.#pendingReads--;
           batch.shift()?.resolve(result);
         }

@@ -3,6 +3,7 @@
 // Every copy of a write is identical and has the same request id, so the hosts apply it once. Once a copy may
 // have been applied, the call's error says so, whatever later copies met.
 
+import type { Context } from "./context.js";
 import { GodwitError, throwIfCancelled } from "./errors.js";
 import type { Hosts } from "./hosts.js";
 import { duration } from "./values.js";
@@ -30,12 +31,6 @@ export interface FetchResponse {
   status: number;
   body: { getReader(): { read(): Promise<{ done: boolean; value?: Uint8Array }> } } | null;
   text(): Promise<string>;
-}
-
-/** Finds the transaction function that the running code belongs to. An `AsyncLocalStorage` is one. */
-export interface Context {
-  run<T>(store: unknown, callback: () => T): T;
-  getStore(): unknown;
 }
 
 export interface Settings {
@@ -161,8 +156,7 @@ export class Transport {
   }
 
   refuseInFunction(what: string): void {
-    const running = this.settings.context.getStore() as { hosts: Hosts; isOpen(): boolean } | undefined;
-    if (running?.hosts === this.settings.hosts && running.isOpen()) {
+    if (this.settings.context.getStore()?.isOpen) {
       const message = `${what} through the client would repeat with the transaction function: use tx`;
       throw new GodwitError("USAGE", message);
     }

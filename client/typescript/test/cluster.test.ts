@@ -1,7 +1,6 @@
 // The client against a real host.
 
 import assert from "node:assert/strict";
-import { AsyncLocalStorage } from "node:async_hooks";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
@@ -191,14 +190,9 @@ test("a misused transaction commits nothing", async () => {
       .get("key")
       .catch(() => tx.put("slip", ""));
   await assert.rejects(db.transact(swallow), { reason: "UNKNOWN_COLLECTION" });
-  const traced = connect(endpoint, { timeoutMs, context: new AsyncLocalStorage() });
-  for (const slip of [
-    () => traced.put("slip", ""),
-    () => traced.lock("slip", () => {}),
-    () => traced.transact(() => {}),
-  ]) {
+  for (const slip of [() => db.put("slip", ""), () => db.lock("slip", () => {}), () => db.transact(() => {})]) {
     await assert.rejects(
-      traced.transact((tx) => tx.get("other").then(slip)),
+      db.transact((tx) => tx.get("other").then(slip)),
       usage,
     );
   }

@@ -133,6 +133,51 @@ test("an attempt carries the ticket of its turn, and conflicts end at the timeou
   assert.deepEqual(tickets.slice(0, 5), ["Read ", "Commit ", "Read place", "Read turn", "Commit turn"]);
 });
 
+test("a transaction function cannot write through the client, but other code can", async () => {
+  const sent: string[] = [];
+  const fetch = fakeFetch((method) => (sent.push(method), refusal("SENT", "no")));
+  const [db, other] = [connect("fake", { fetch }), connect("fake", { fetch })];
+  for (const slip of [
+    () => db.put("a", ""),
+    () => db.withUser("ann").entity("people", "ann").destroy(),
+    () => db.lock("a", () => {}),
+    () => db.transact(() => {}),
+    () => other.transact(() => db.put("a", "")),
+  ]) {
+    await assert.rejects(
+      db.transact(() => new Promise(setImmediate).then(slip as () => unknown)),
+      { reason: "USAGE" },
+      String(slip),
+    );
+  }
+  assert.deepEqual(sent, []);
+  const entered = Promise.withResolvers<void>();
+  const finish = Promise.withResolvers<void>();
+  const ended = Promise.withResolvers<void>();
+  const running = db.transact(async () => {
+    entered.resolve();
+    await finish.promise;
+    return { later: ended.promise.then(() => db.put("after", "")) };
+  });
+  await entered.promise;
+  await assert.rejects(db.put("beside", ""), { reason: "SENT" });
+  finish.resolve();
+  const { later } = await running;
+  ended.resolve();
+  await assert.rejects(later, { reason: "SENT" });
+});
+
+test("without Node's modules, a write through the client is refused before the first await", async (t) => {
+  const fetch = fakeFetch(() => refusal("SENT", "no"));
+  t.mock.method(process, "getBuiltinModule", () => undefined, { times: 1 });
+  const db = connect("fake", { fetch });
+  await assert.rejects(
+    db.transact(() => db.put("a", "")),
+    { reason: "USAGE" },
+  );
+  await assert.rejects(db.put("a", ""), { reason: "SENT" });
+});
+
 test("a cluster that lacks a feature is asked to upgrade", async () => {
   const db = connect("fake", { fetch: () => Promise.resolve(Response.json({ features: ["ttl"] })) });
   await assert.rejects(
