@@ -14,8 +14,8 @@ const running = new Map();
 const locks = new Map();
 
 const print = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
-const bytes = (base64) => Buffer.from(base64 ?? "", "base64");
-const base64 = (value) => (value ? Buffer.from(value).toString("base64") : null);
+const bytes = (base64) => Uint8Array.fromBase64(base64 ?? "");
+const base64 = (value) => value?.toBase64() ?? null;
 const pairs = (list) => list.map(({ key, value }) => [base64(key), base64(value)]);
 const number = (value) => (value == null ? undefined : Number(value));
 const selection = ({ limit, reverse }) => ({ limit: number(limit) || undefined, reverse });
@@ -46,7 +46,7 @@ const steps = {
   delete: (keys, step) => keys.delete(bytes(step.key)),
   async increment(keys, step, run) {
     const value = await keys.integer(bytes(step.key));
-    run.reads.push(base64(String(value)));
+    run.reads.push(btoa(String(value)));
     keys.put(bytes(step.key), String(value + BigInt(step.delta)));
   },
   require: (_, step, run) => run.tx.require(locks.get(step.lock)),

@@ -64,7 +64,7 @@ export class Keys {
   }
 
   /** `undefined` if the key is absent. */
-  async get(key: Bytes, options: ReadOptions = {}): Promise<Uint8Array | undefined> {
+  async get(key: Bytes, options: ReadOptions = {}): Promise<Uint8Array<ArrayBuffer> | undefined> {
     checkOptions(options, ...READ_OPTIONS);
     const request = { key: encode(key), read: readMode(options) };
     const { pair } = await (this.#scope
@@ -100,7 +100,7 @@ export class Keys {
    * Stores the value under a new key, which sorts after all earlier appends to the prefix, and returns that
    * key.
    */
-  async append(prefix: Bytes, value: Bytes, options: WriteOptions = {}): Promise<Uint8Array> {
+  async append(prefix: Bytes, value: Bytes, options: WriteOptions = {}): Promise<Uint8Array<ArrayBuffer>> {
     checkOptions(options, "ttlMs", ...CALL_OPTIONS);
     const request = { prefix: encode(prefix), value: encode(value), ttlMs: ttl(options.ttlMs) };
     return decode((await this.#write("Append", request, options)).key);

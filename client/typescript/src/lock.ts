@@ -26,6 +26,7 @@ export class Lock {
   /** The fencing token, which is higher than that of every earlier holder. */
   readonly token: bigint;
   readonly #abort = new AbortController();
+  readonly #signal: AbortSignal;
   #heldUntil = Infinity;
   #expiry: ReturnType<typeof setTimeout> | undefined;
   #loss: GodwitError | undefined;
@@ -34,9 +35,11 @@ export class Lock {
   readonly wire: wire.HeldLock;
 
   /** @internal */
-  constructor(held: wire.HeldLock) {
+  constructor(held: wire.HeldLock, signal: AbortSignal | undefined) {
     this.wire = held;
     this.token = BigInt(held.token);
+    // `signal` keeps this one and its listeners alive until `end`, which every lock reaches.
+    this.#signal = AbortSignal.any(signal ? [this.#abort.signal, signal] : [this.#abort.signal]);
   }
 
   get held(): boolean {
@@ -46,7 +49,7 @@ export class Lock {
   /** Aborted when the lock is lost or released, and with the signal that `lock` was given. */
   get signal(): AbortSignal {
     this.loss();
-    return this.#abort.signal;
+    return this.#signal;
   }
 
   /** @internal */
@@ -68,13 +71,8 @@ export class Lock {
   end(why: string): GodwitError {
     clearTimeout(this.#expiry);
     this.#loss ??= new GodwitError("LOCK_LOST", `the lock ${JSON.stringify(atob(this.wire.name))} ${why}`);
-    this.interrupt(this.#loss);
+    this.#abort.abort(this.#loss);
     return this.#loss;
-  }
-
-  /** @internal */
-  interrupt(reason: unknown): void {
-    this.#abort.abort(reason);
   }
 }
 
@@ -88,11 +86,9 @@ export async function withLock<T>(
   transport.refuseInFunction("a lock");
   const { signal } = options;
   const ttlMs = duration("ttlMs", options.ttlMs ?? TTL_MS, 1_000, TTL_MAX_MS);
-  const { lock, until } = await acquire(transport, encode(name), ttlMs, options);
+  const { held, until } = await acquire(transport, encode(name), ttlMs, options);
+  const lock = new Lock(held, signal);
   const stop = new AbortController();
-  const interrupt = () => lock.interrupt(signal?.reason);
-  signal?.addEventListener("abort", interrupt);
-  if (signal?.aborted) interrupt();
   let outcome: { value: T } | { error: unknown };
   try {
     // The reply's age is known only to be less than the call's, which says little after a wait.
@@ -105,10 +101,9 @@ export async function withLock<T>(
     outcome = { error };
   }
   stop.abort();
-  signal?.removeEventListener("abort", interrupt);
   let loss = lock.loss();
   lock.end("has been released");
-  if ((await release(transport, lock.wire)) === false) {
+  if ((await release(transport, held)) === false) {
     loss ??= new GodwitError("LOCK_LOST", "the lock was removed before its release");
   }
   if ("value" in outcome) {
@@ -135,7 +130,7 @@ async function acquire(transport: Transport, name: string, ttlMs: number, option
         { ...request, waitMs: left },
         options,
       );
-      if (acquired) return { lock: new Lock({ name, token }), until: sent + Number(remainingMs) };
+      if (acquired) return { held: { name, token }, until: sent + Number(remainingMs) };
       throw new GodwitError("LOCK_TAKEN", `the lock is still taken after ${waitMs} ms`);
     } catch (error) {
       if (hasReason(error, "CANCELLED")) await withdraw(transport, request);

@@ -13,9 +13,9 @@ export interface WatchOptions extends CallOptions {
 }
 
 export interface Change {
-  key: Uint8Array;
+  key: Uint8Array<ArrayBuffer>;
   /** `undefined` if the key was deleted. */
-  value: Uint8Array | undefined;
+  value: Uint8Array<ArrayBuffer> | undefined;
 }
 
 /** The first batch arrives once no later change can be missed. Any batch may be empty. */

@@ -21,19 +21,17 @@ const READ_ONLY_ATTEMPTS = 3;
 /** The key of an append, which the commit chooses. */
 export class PendingKey {
   /** @internal */
-  committed: Uint8Array | undefined;
+  committed: Uint8Array<ArrayBuffer> | undefined;
 
   /** Known once `transact` has returned. Empty if a later write of the transaction deleted it. */
-  get key(): Uint8Array {
+  get key(): Uint8Array<ArrayBuffer> {
     if (!this.committed) throw new GodwitError("USAGE", "an appended key is known only after its commit");
     return this.committed;
   }
 }
 
-interface QueuedRead {
+interface QueuedRead extends PromiseWithResolvers<wire.ReadResult> {
   read: wire.Read;
-  resolve: (result: wire.ReadResult) => void;
-  reject: (error: unknown) => void;
 }
 
 /** One run of the function. */
@@ -63,9 +61,9 @@ class Attempt {
   read(read: wire.Read): Promise<wire.ReadResult> {
     this.checkOpen();
     this.#pendingReads++;
-    return new Promise((resolve, reject) => {
-      if (this.#queue.push({ read, resolve, reject }) === 1) queueMicrotask(() => this.#flush());
-    });
+    const queued = { read, ...Promise.withResolvers<wire.ReadResult>() };
+    if (this.#queue.push(queued) === 1) queueMicrotask(() => this.#flush());
+    return queued.promise;
   }
 
   write(write: wire.Write): void {
@@ -147,7 +145,7 @@ export class TransactionKeys {
     this.scope = scope;
   }
 
-  async get(key: Bytes): Promise<Uint8Array | undefined> {
+  async get(key: Bytes): Promise<Uint8Array<ArrayBuffer> | undefined> {
     const { pairs } = await this.attempt.read({ entity: this.scope, get: { key: encode(key) } });
     return pairs[0] && decode(pairs[0].value);
   }

@@ -111,7 +111,10 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   });
 }
 
-/** Runs `work`, and triggers `abort` if that takes longer than `ms`, or `signal` is aborted. */
+/**
+ * Runs `work`, and triggers `abort` if that takes longer than `ms`, or `signal` is aborted. With
+ * `AbortSignal.any`, a long-lived `signal` would keep each attempt on which a `fetch` has left a listener.
+ */
 export async function within<T>(
   ms: number,
   signal: AbortSignal | undefined,

@@ -7,8 +7,8 @@ import type * as wire from "./wire.js";
 export type Bytes = string | Uint8Array;
 
 export interface Pair {
-  key: Uint8Array;
-  value: Uint8Array;
+  key: Uint8Array<ArrayBuffer>;
+  value: Uint8Array<ArrayBuffer>;
   /** Set if the key has a TTL. */
   expiresAt?: Date;
 }
@@ -27,8 +27,6 @@ export interface Selection extends Bounds {
 }
 
 const PAGE_PAIRS = 1_000;
-const CHUNK_BYTES = 8_192;
-const LONE_SURROGATE = /\p{Surrogate}/u;
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
@@ -44,24 +42,17 @@ export function text(bytes: Uint8Array): string {
 
 export function encode(bytes: Bytes): string {
   if (typeof bytes === "string") {
-    if (LONE_SURROGATE.test(bytes)) throw invalid("the string has a lone surrogate, which UTF-8 cannot hold");
+    if (!bytes.isWellFormed()) throw invalid("the string has a lone surrogate, which UTF-8 cannot hold");
     bytes = encoder.encode(bytes);
   } else if (Object.prototype.toString.call(bytes) !== "[object Uint8Array]") {
     // Unlike `instanceof`, this accepts the arrays of another realm.
     throw invalid(`a key or value must be a string or a Uint8Array, not ${typeof bytes}`);
   }
-  let binary = "";
-  for (let at = 0; at < bytes.length; at += CHUNK_BYTES) {
-    binary += Reflect.apply(String.fromCharCode, undefined, bytes.subarray(at, at + CHUNK_BYTES)) as string;
-  }
-  return btoa(binary);
+  return bytes.toBase64();
 }
 
-export function decode(base64: string): Uint8Array {
-  const binary = atob(base64);
-  const bytes = new Uint8Array(binary.length);
-  for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
-  return bytes;
+export function decode(base64: string): Uint8Array<ArrayBuffer> {
+  return Uint8Array.fromBase64(base64);
 }
 
 export function decodePair({ key, value, expiresAtMs }: wire.KeyValue): Pair {
@@ -141,7 +132,5 @@ export async function* pages(
 }
 
 export async function gather(pages: AsyncIterable<Pair[]>): Promise<Pair[]> {
-  const pairs: Pair[] = [];
-  for await (const page of pages) pairs.push(...page);
-  return pairs;
+  return (await Array.fromAsync(pages)).flat();
 }

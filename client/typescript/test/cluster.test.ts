@@ -190,7 +190,8 @@ test("a misused transaction commits nothing", async () => {
       .get("key")
       .catch(() => tx.put("slip", ""));
   await assert.rejects(db.transact(swallow), { reason: "UNKNOWN_COLLECTION" });
-  for (const slip of [() => db.put("slip", ""), () => db.lock("slip", () => {}), () => db.transact(() => {})]) {
+  const slips = [() => db.put("slip", ""), () => db.lock("slip", () => {}), () => db.transact(() => {})];
+  for (const slip of slips) {
     await assert.rejects(
       db.transact((tx) => tx.get("other").then(slip)),
       usage,

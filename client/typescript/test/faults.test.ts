@@ -10,7 +10,7 @@ import { test } from "node:test";
 import type { TestContext } from "node:test";
 import { inspect } from "node:util";
 import { connect, text } from "godwit";
-import type { Fetch } from "godwit";
+import type { Fetch, Lock } from "godwit";
 import { until } from "./dev.ts";
 
 interface Call {
@@ -259,6 +259,17 @@ test("a lock waits on, is renewed, and signals when renewals fail", async () => 
     await assert.rejects(held, { reason: "LOCK_LOST" });
     assert(claims.size === 1 && counts.LockKeepAlive >= 3);
   }
+});
+
+test("a lock's signal follows the caller's, which does not lose the lock", async () => {
+  const fetch = fakeFetch(() => ({ acquired: true, token: "7", remainingMs: "60000", released: true }));
+  const abort = new AbortController();
+  const body = (lock: Lock) => {
+    abort.abort("stop");
+    return [lock.signal.reason as unknown, lock.held];
+  };
+  const db = connect("fake", { fetch });
+  assert.deepEqual(await db.lock("a", body, { signal: abort.signal }), ["stop", true]);
 });
 
 test("credentials are sent over TLS only, and not printed", async () => {
