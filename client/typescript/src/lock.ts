@@ -64,7 +64,8 @@ export class Lock {
     if (this.loss()) return;
     this.#heldUntil = until;
     clearTimeout(this.#expiry);
-    this.#expiry = setTimeout(() => this.end("was not renewed in time"), until - performance.now());
+    const leftMs = Math.max(0, until - performance.now());
+    this.#expiry = setTimeout(() => this.end("was not renewed in time"), leftMs);
   }
 
   /** @internal */

@@ -117,6 +117,26 @@ test("timeouts and cancellations say whether a write may have been applied", asy
   await assert.rejects(refusing.put("a", ""), { reason: "UNAVAILABLE", maybeApplied: false });
 });
 
+test("a passed deadline sets no negative timer, about which Node.js would warn", async (t) => {
+  const timers = t.mock.method(globalThis, "setTimeout");
+  const late = (ms: number, reply: object) => {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+    return reply;
+  };
+  const refusing = fakeFetch(() => late(20, refusal("NO_QUORUM", "here")));
+  const read = connect("fake", { timeoutMs: 10, fetch: refusing }).get("a");
+  await assert.rejects(read, { reason: "UNAVAILABLE" });
+  const fetch = fakeFetch((method) =>
+    method === "LockKeepAlive" ? late(1_010, {}) : { acquired: true, token: "7", remainingMs: "0" },
+  );
+  const held = connect("fake", { fetch }).lock("a", () => {}, { ttlMs: 1_000 });
+  await assert.rejects(held, { reason: "LOCK_LOST" });
+  assert.deepEqual(
+    timers.mock.calls.map((call) => call.arguments[1]!).filter((ms) => ms < 0),
+    [],
+  );
+});
+
 test("an attempt carries the ticket of its turn, and conflicts end at the timeout", async () => {
   const tickets: string[] = [];
   const fetch = fakeFetch((method, init) => {
