@@ -32,7 +32,7 @@ async function tlsFetch(files) {
   const [ca, cert, key] = [files.ca, files.cert, files.key].map((name) =>
     name ? readFileSync(name) : undefined,
   );
-  const dispatcher = new Agent({ connect: { ca, cert, key } });
+  const dispatcher = new Agent({ allowH2: false, connect: { ca, cert, key } });
   return (url, init) => fetch(url, { ...init, dispatcher });
 }
 
