@@ -37,6 +37,7 @@ func Connect(endpoints []string, options ...Option) (*Client, error) {
 		timeout:  15 * time.Second,
 		header:   http.Header{"Content-Type": {"application/json"}},
 		features: new(sync.Map),
+		lanes:    new(lanes),
 	}
 	for _, option := range options {
 		if err := option(t); err != nil {

@@ -76,11 +76,14 @@ func read[Response any](ctx context.Context, k Keys, verb string, request keyReq
 }
 
 func (k Keys) write(ctx context.Context, verb string, request keyRequest, options []WriteOption, p policy) (keyResponse, error) {
-	request.Entity, request.Passive, request.RequestID, p.write = k.entity, k.passive, newRequestID(), true
+	request.Entity, request.Passive, p.write = k.entity, k.passive, true
 	if err := cmp.Or(k.invalid, refuseInFunction("a write"), configure(&request, options)); err != nil {
 		return keyResponse{}, err
 	}
-	return call[keyResponse](ctx, k.transport, k.method(verb), request, p)
+	return withRequestID(ctx, k.transport, func(id string) (keyResponse, error) {
+		request.RequestID = id
+		return call[keyResponse](ctx, k.transport, k.method(verb), request, p)
+	})
 }
 
 func (k Keys) method(verb string) string {

@@ -131,11 +131,14 @@ func (r *run) commit(writes []operation) (txResponse, error) {
 		return txResponse{Committed: true}, nil
 	}
 	request := r.request(writes)
-	request.Proofs, request.RequestID = slices.Collect(maps.Keys(r.proofs)), newRequestID()
+	request.Proofs = slices.Collect(maps.Keys(r.proofs))
 	for _, lock := range r.locks {
 		request.Locks = append(request.Locks, lock.request())
 	}
-	verdict, err := call[txResponse](r.ctx, r.transport, "Commit", request, policy{write: len(writes) > 0})
+	verdict, err := withRequestID(r.ctx, r.transport, func(id string) (txResponse, error) {
+		request.RequestID = id
+		return call[txResponse](r.ctx, r.transport, "Commit", request, policy{write: len(writes) > 0})
+	})
 	if hasReason(err, ErrLockLost) && len(r.locks) == 1 {
 		r.locks[0].lose("was removed, or has expired")
 	}

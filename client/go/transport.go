@@ -43,6 +43,7 @@ type transport struct {
 	header   http.Header
 	token    func(context.Context) (string, error)
 	features *sync.Map // those that the cluster is known to have
+	lanes    *lanes
 }
 
 // policy says how to retry one call.

@@ -29,6 +29,8 @@ class FakeHost:
         """If set, each lock is acquired for so long. The host can neither renew nor show one."""
         self.features = ["add", "count", "entities", "large_entities", "passive"]
         """It lacks those of cluster version 9."""
+        self.request_ids: list[str] = []
+        """Those of the puts."""
         self.unconfirmed: list[str] = []
         self.lists_features = True
         """A restarted host of release 0.5 does not, until it hears the controller."""
@@ -82,6 +84,7 @@ class FakeHost:
             context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "as asked")
 
     def _put(self, request: pb.PutRequest, context: grpc.ServicerContext) -> bytes:
+        self.request_ids.append(request.request_id)
         self.puts += 1
         self._fail_if_asked(context)
         self._serve(context)

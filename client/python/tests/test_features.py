@@ -1,7 +1,9 @@
 """What the client concludes from a host's answer to `Features`, or from its silence."""
 
+import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
@@ -57,3 +59,20 @@ def test_an_origin_and_a_cache_need_their_features(host: FakeHost) -> None:
     with Client(host.endpoint) as client, pytest.raises(UnsupportedError, match="streams"), client.cache("a"):
         pass
     assert host.puts == 0
+
+
+def test_writes_go_in_lanes_from_the_end_of_an_upgrade(
+    host: FakeHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Client(host.endpoint, timeout=TIMEOUT_S) as client:
+        client.put("a", "")
+        host.features.append("lanes")
+        for _ in range(258):
+            client.put("a", "")
+        # The client takes itself for a forked copy.
+        monkeypatch.setattr("godwit._lanes.os", SimpleNamespace(getpid=lambda: -1, urandom=os.urandom))
+        client.put("a", "")
+    assert not any("/" in request_id for request_id in host.request_ids[:256])
+    lanes, numbers = zip(*(request_id.split("/")[1:3] for request_id in host.request_ids[256:]), strict=True)
+    assert numbers == ("0", "1", "2", "0")
+    assert lanes[0] == lanes[1] == lanes[2] != lanes[3]

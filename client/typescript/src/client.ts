@@ -4,6 +4,7 @@ import { createContext } from "./context.js";
 import { invalid } from "./errors.js";
 import { endpointUrl, Hosts } from "./hosts.js";
 import { Keys } from "./keys.js";
+import { Lanes } from "./lanes.js";
 import { withLock } from "./lock.js";
 import type { Lock, LockOptions } from "./lock.js";
 import { batches } from "./stream.js";
@@ -92,6 +93,7 @@ export function connect(endpoints: string | readonly string[], options: ConnectO
     authorization,
     context: createContext(),
     features: new Set(),
+    lanes: new Lanes(),
   });
   return new Client(transport);
 }

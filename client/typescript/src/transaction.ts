@@ -96,7 +96,7 @@ class Attempt {
     const request = { ...this.#shared(writes), proofs, locks: locks.map((lock) => lock.wire) };
     const options = { ...this.options, isWrite: writes.length > 0 };
     try {
-      return await this.transport.call("Commit", { ...request, requestId: crypto.randomUUID() }, options);
+      return await this.transport.once("Commit", request, options);
     } catch (error) {
       if (hasReason(error, "LOCK_LOST") && locks.length === 1) locks[0]?.end("was removed, or has expired");
       throw error;

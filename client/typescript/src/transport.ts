@@ -6,6 +6,7 @@
 import type { Context } from "./context.js";
 import { GodwitError, throwIfCancelled } from "./errors.js";
 import type { Hosts } from "./hosts.js";
+import type { Lanes } from "./lanes.js";
 import { duration } from "./values.js";
 import type { Calls } from "./wire.js";
 
@@ -42,6 +43,7 @@ export interface Settings {
   context: Context;
   /** Those that the cluster is known to have. */
   features: Set<string>;
+  lanes: Lanes;
 }
 
 interface RetryOptions extends CallOptions {
@@ -155,7 +157,16 @@ export class Transport {
   /** A write of the application's own. */
   write<M extends keyof Calls>(method: M, request: Calls[M][0], options: RetryOptions): Promise<Calls[M][1]> {
     this.refuseInFunction("a write");
-    return this.call(method, { ...request, requestId: crypto.randomUUID() }, { ...options, isWrite: true });
+    return this.once(method, request, { ...options, isWrite: true });
+  }
+
+  /** A call with a request id. */
+  once<M extends keyof Calls>(method: M, request: Calls[M][0], options: RetryOptions): Promise<Calls[M][1]> {
+    return this.settings.lanes.withId(
+      this.settings.features.has("lanes"),
+      () => void this.require("lanes", {}).catch(() => undefined),
+      (requestId) => this.call(method, { ...request, requestId }, options),
+    );
   }
 
   refuseInFunction(what: string): void {

@@ -326,3 +326,23 @@ test("the conformance driver runs its commands", async (t) => {
   driver.stdin.end();
   assert.deepEqual(await once(driver, "exit"), [0, null]);
 });
+
+test("many writes go in few lanes, and each applies once though its reply is lost", async () => {
+  const [seen, lanes] = [new Set<string>(), new Set<string>()];
+  const lossy: Fetch = async (url, init) => {
+    const response = await fetch(url, init);
+    const { requestId = "" } = JSON.parse(init.body ?? "{}") as { requestId?: string };
+    const lane = requestId.split("/")[1];
+    if (lane === undefined || seen.has(requestId)) return response;
+    seen.add(requestId);
+    lanes.add(lane);
+    throw new Error(`lost: ${await response.text()}`);
+  };
+  const client = connect(endpoint, { timeoutMs, fetch: lossy });
+  let adds = 0;
+  while (seen.size < 40) {
+    await Promise.all([1, 2, 3, 4].map(() => client.add("lanes", 1)));
+    assert((adds += 4) < 5_000);
+  }
+  assert.deepEqual([Number(await db.add("lanes", 0)), lanes.size], [adds, 4]);
+});

@@ -17,6 +17,7 @@ READ_MODES = "read_modes"
 COMMIT = "commit"
 STREAMS = "streams"
 ORIGIN = "origin"
+LANES = "lanes"
 READS = pb.GetRequest, pb.ScanRequest, pb.EntityGetRequest, pb.EntityScanRequest
 
 

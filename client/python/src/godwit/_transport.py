@@ -5,7 +5,6 @@ import copy
 import random
 import string
 import time
-import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context
@@ -30,10 +29,11 @@ from ._errors import (
     UnsupportedError,
 )
 from ._failover import Failover
-from ._features import ORIGIN, RETRY_OUTCOMES, VERSION_8, needed_by
+from ._features import LANES, ORIGIN, RETRY_OUTCOMES, VERSION_8, needed_by
 from ._function import refuse_within_function
 from ._green import refuse_green_threads
 from ._held import HeldLocks
+from ._lanes import Lanes
 from ._routes import Route, Routes
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
@@ -130,6 +130,7 @@ class Transport:
         """For other calls, whose connection adds the login."""
         self._root: Transport | None = None
         self.locks = HeldLocks()
+        self._lanes = Lanes()
         self._failover = Failover(self, routes, credentials)
         self._cleanups: set[asyncio.Task[None]] = set()
 
@@ -178,8 +179,13 @@ class Transport:
 
         Unlike `call`, it works without the feature too. The caller must then heed `may_be_repeat`.
         """
-        if is_write := _prepare_write(request):
+        lane, optional = None, feature
+        if is_write := _is_write(request):
             refuse_within_function(self.root, WRITE_METHODS.get(type(request), "a write"))
+            # The client returns no result of a lease's renewal or revocation.
+            if hasattr(request, "request_id") and not request.request_id and not isinstance(request, pb.Lease):
+                request.request_id, lane = self._lanes.take()
+                optional = feature or (LANES if self._lanes.is_question_due() else None)
         is_unknown = may_be_applied = is_id_ignored = False
 
         async def attempt(connection: Connection, timeout: float) -> Answer[T]:
@@ -187,6 +193,9 @@ class Transport:
             is_id_ignored |= feature is not None and feature not in connection.features
             try:
                 response = await connection.send(method(connection.stub), request, timeout, self.caller)
+                self._lanes.are_known |= LANES in connection.features
+                if lane:
+                    self._lanes.give_back(lane)
                 return Answer(response, may_be_applied and is_id_ignored)
             except GodwitError as error:
                 if error.maybe_applied if error.reason else isinstance(error, UnavailableError):
@@ -202,7 +211,7 @@ class Transport:
                 raise
 
         try:
-            return await self.retry(attempt, request, timeout, optional=feature)
+            return await self.retry(attempt, request, timeout, optional=optional)
         except GodwitError as error:
             error.maybe_applied = is_write and is_unknown
             raise
@@ -311,8 +320,8 @@ def _origin_metadata(origin: str) -> Metadata:
     return (("godwit-origin", origin),) if origin else ()
 
 
-def _prepare_write(request: Message) -> bool:
-    """Sets the request id where one is needed, and returns whether the request can change anything."""
+def _is_write(request: Message) -> bool:
+    """Whether the request can change anything."""
     if isinstance(request, pb.CommitRequest) and not request.writes:
         return False
     if isinstance(request, pb.TxnRequest | pb.EntityTxnRequest):
@@ -322,7 +331,4 @@ def _prepare_write(request: Message) -> bool:
         destroys = isinstance(request, pb.EntityTxnRequest) and request.destroy
         if not destroys and {operation.WhichOneof("kind") for operation in operations} <= {"get", "scan"}:
             return False
-    # The client returns no result of a lease's renewal or revocation.
-    if hasattr(request, "request_id") and not isinstance(request, pb.Lease):
-        request.request_id = request.request_id or str(uuid.uuid4())
     return not isinstance(request, READS)

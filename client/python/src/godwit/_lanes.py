@@ -1,0 +1,35 @@
+"""Request ids. A lane is a series of writes, one at a time, of which a shard keeps only the last id."""
+
+import os
+
+Lane = tuple[str, int]
+
+WRITES_PER_QUESTION = 256
+
+
+class Lanes:
+    """Hands out request ids. A lane whose write has failed is not given back."""
+
+    def __init__(self) -> None:
+        self.are_known = False
+        self._idle: list[Lane] = []
+        self._plain_writes = 0
+        self._process = os.getpid()
+
+    def take(self) -> tuple[str, Lane | None]:
+        # It also tells apart processes that were restored from one image.
+        unique = os.urandom(16).hex()
+        if not self.are_known:
+            self._plain_writes += 1
+            return unique, None
+        if self._process != os.getpid():
+            self._process, self._idle = os.getpid(), []
+        name, number = self._idle.pop() if self._idle else (unique, 0)
+        return f"godwit-lane/{name}/{number}/{unique}", (name, number + 1)
+
+    def give_back(self, lane: Lane) -> None:
+        self._idle.append(lane)
+
+    def is_question_due(self) -> bool:
+        """Whether to ask again for the feature, which comes at the end of an upgrade."""
+        return not self.are_known and self._plain_writes % WRITES_PER_QUESTION == 0
