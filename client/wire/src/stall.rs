@@ -3,7 +3,6 @@
 //! Such a future is woken when something arrives for it, so each wake-up restarts the timer. A future that retries
 //! or polls on a timer of its own would never time out, and must not be passed here.
 
-use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use tokio::time::{error::Elapsed, timeout};
 
 /// Like [`timeout`], but `limit` applies to each pause of `io`.
 pub async fn stall_timeout<F: Future>(limit: Duration, io: F) -> Result<F::Output, Elapsed> {
-    let outcome = unless_stalled(|| timeout(limit, pending::<Infallible>()), io).await;
+    let outcome = unless_stalled(|| timeout(limit, pending::<!>()), io).await;
     outcome.map_err(|Err(elapsed)| elapsed)
 }
 
@@ -50,7 +49,7 @@ pub async fn with_progress<F: Future>(mut report: impl FnMut(), io: F) -> F::Out
         if std::mem::replace(&mut has_begun, true) {
             report();
         }
-        pending::<Infallible>()
+        pending::<!>()
     };
     let Ok(output) = unless_stalled(endless, io).await;
     output

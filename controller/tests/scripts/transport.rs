@@ -1,6 +1,5 @@
 //! gRPC over pipes in memory, so that the controller's real client calls the fake hosts while time is paused.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -44,7 +43,7 @@ impl Connector for Pipes {
         let (hosts, (near, far)) = (self.0.clone(), tokio::io::duplex(1 << 16));
         let service = tower::service_fn(move |request| {
             let hosts = hosts.clone();
-            let answer: BoxFuture<Result<Response, Infallible>> =
+            let answer: BoxFuture<Result<Response, !>> =
                 Box::pin(async move { Ok(hosts.answer(host, request).await) });
             answer
         });

@@ -5,7 +5,6 @@
 //! The search goes on through the drills. Only the simulator can search a disk at one instant.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -253,7 +252,7 @@ impl Operator {
         Ok(())
     }
 
-    async fn keep_marking(&self, target: Target, client: &Client) -> Infallible {
+    async fn keep_marking(&self, target: Target, client: &Client) -> ! {
         loop {
             drop(timeout(WRITE_TIMEOUT, self.write_mark(target, client)).await);
             sleep(WRITE_PAUSE).await;

@@ -1,7 +1,6 @@
 //! Health checks: an outage raises an alarm, and after healing every move ends and every alarm clears.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -75,7 +74,7 @@ impl Operator {
         }
     }
 
-    async fn probe(&self) -> anyhow::Result<Infallible> {
+    async fn probe(&self) -> anyhow::Result<!> {
         let client = &self.connect().await?.with_read_mode(ReadMode::Index);
         let keyspace = self.keyspace();
         let (began, mut outages) = (Instant::now(), SilentOutages::default());

@@ -1,7 +1,6 @@
 //! The JSON gateway: transcodes between protobuf and its JSON mapping by descriptors. An API adds its routes
 //! and the form of its errors.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -171,7 +170,7 @@ where
         let rest = rest.filter(|_| document.is_ok());
         let mut line = document.unwrap_or_else(|error| error.to_string().into_bytes());
         line.push(b'\n');
-        Some((Ok::<_, Infallible>(Frame::data(Bytes::from(line))), rest))
+        Some((Ok::<_, !>(Frame::data(Bytes::from(line))), rest))
     });
     let mut response = crate::response(StatusCode::OK, content_type, "");
     // By default nginx passes a response on only when its buffer is full.

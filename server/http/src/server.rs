@@ -1,7 +1,6 @@
 //! An HTTP/1 server. A connection carries one request; their number, size and duration are bounded.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -64,7 +63,7 @@ pub async fn answer<F>(stream: impl AsyncRead + AsyncWrite + Unpin, respond: imp
 where
     F: Future<Output = crate::Response>,
 {
-    let service = service_fn(move |request| respond(request.map(drop)).map(Ok::<_, Infallible>));
+    let service = service_fn(move |request| respond(request.map(drop)).map(Ok::<_, !>));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)

@@ -1,7 +1,5 @@
 //! The queue between a watch's task and its response stream.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use client::grpc::PageBudget;
 use futures_util::{StreamExt, stream};
@@ -72,7 +70,7 @@ impl Outbox {
     }
 
     /// Runs `sender` until the response stream is dropped, or ends the stream with its error.
-    pub(crate) async fn fill(&self, sender: impl Future<Output = Result<Infallible, CallError>>) {
+    pub(crate) async fn fill(&self, sender: impl Future<Output = Result<!, CallError>>) {
         let Err(error) = tokio::select! {
             failed = sender => failed,
             () = self.0.closed() => return,

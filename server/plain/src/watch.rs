@@ -1,8 +1,6 @@
 //! Watches. A task moves the SDK's updates, which the memory budget does not see, into a queue that it does.
 //! When that is full, the task ends the SDK's watch and resumes it later, so the backlog stays in the shards.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use client::grpc::PAGE_BYTES_MAX;
 use client::{
@@ -191,7 +189,7 @@ impl Relay {
         })
     }
 
-    async fn forward(&self, mut watch: Watch, mut batcher: Batcher) -> Result<Infallible, CallError> {
+    async fn forward(&self, mut watch: Watch, mut batcher: Batcher) -> Result<!, CallError> {
         let mut reserved = None;
         loop {
             let (position, before) = (watch.position(), batcher.clone());

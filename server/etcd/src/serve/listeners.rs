@@ -3,7 +3,6 @@
 use super::dismissal::Dismissal;
 use futures_util::TryFutureExt;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -231,7 +230,7 @@ async fn serve(
 async fn route(
     admitted: Result<(Arc<Binding>, Access), Error>,
     request: http::Request<Incoming>,
-) -> Result<http::Response<Body>, Infallible> {
+) -> Result<http::Response<Body>, !> {
     let mut request = request.map(Body::new);
     if meter::is_grpc(request.headers()) {
         let encoding = Encoding::Grpc(SCHEMA.shape(request.uri().path()));

@@ -107,7 +107,7 @@ impl Task {
         drop(self.readiness.send_replace(Err(Arc::new(error))));
     }
 
-    async fn follow(&self) -> Result<std::convert::Infallible, IntakeError> {
+    async fn follow(&self) -> Result<!, IntakeError> {
         let mut urgency = Urgency::Background;
         self.save(&self.target, 0, urgency).await?;
         let intake = loop {

@@ -1,7 +1,6 @@
 //! The changes of entities, in a stream each or many in one. A watch whose queue is full resumes later from its token.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 
@@ -147,7 +146,7 @@ async fn watch(
 }
 
 impl Relay {
-    async fn forward(&self, mut changes: EntityChanges) -> Result<Infallible, CallError> {
+    async fn forward(&self, mut changes: EntityChanges) -> Result<!, CallError> {
         let mut reserved = None;
         loop {
             let sent = changes.resume_token();

@@ -1,7 +1,5 @@
 //! Scans and watches of a whole collection. A watch whose queue is full resumes later from its token.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use client::SnapshotToken;
 use client::entity::{Change, Collection, CollectionFrom, CollectionPage, CollectionWatch};
@@ -192,7 +190,7 @@ async fn forward(
     mut watch: CollectionWatch,
     window: &Window,
     outbox: &Outbox,
-) -> Result<Infallible, CallError> {
+) -> Result<!, CallError> {
     let (mut sent, mut reserved) = (watch.token(), None);
     loop {
         let changes = watch.next().await?;

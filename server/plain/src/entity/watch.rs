@@ -2,8 +2,6 @@
 //! When that is full, the task ends the SDK's watch, and later starts again with the whole state. A state is read only
 //! once it has room.
 
-use std::convert::Infallible;
-
 use client::entity::{Change, Entity, EntityUpdate, EntityWatch, Pair};
 use godwit_http::budget::{Exhausted, Slot, Stage, Window};
 use godwit_http::grpc::Messages;
@@ -53,7 +51,7 @@ async fn forward(
     room: Slot,
     window: &Window,
     outbox: &Outbox,
-) -> Result<Infallible, CallError> {
+) -> Result<!, CallError> {
     let mut reserved = Some(room);
     loop {
         while let Some(update) = watch.next_or_lapse().await? {

@@ -6,7 +6,6 @@
 //! restart checks and continues.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -85,7 +84,7 @@ pub(super) struct Follower<'a> {
 }
 
 impl Follower<'_> {
-    async fn run(&self, report: &mut Report<'_>) -> Result<Infallible, VerbError> {
+    async fn run(&self, report: &mut Report<'_>) -> Result<!, VerbError> {
         let id = new_id(self.scratch)?;
         self.retry(async || self.repository.probe(&id, &tell).await)
             .await?;
@@ -101,13 +100,13 @@ impl Follower<'_> {
         }
     }
 
-    async fn run_pipeline(&self, report: &mut Report<'_>) -> Result<Infallible, VerbError> {
+    async fn run_pipeline(&self, report: &mut Report<'_>) -> Result<!, VerbError> {
         let tip = Box::pin(self.resume()).await?;
         let (queue, queued) = mpsc::unbounded_channel();
         tokio::select! {
             ended = Box::pin(Taker::new(self, tip, queue).run()) => ended,
             ended = Box::pin(self.commit_points(queued, report)) => ended,
-            never = Box::pin(self.read_back()) => match never {},
+            never = Box::pin(self.read_back()) => never,
         }
     }
 
@@ -196,7 +195,7 @@ impl Follower<'_> {
         &self,
         mut queued: mpsc::UnboundedReceiver<Queued>,
         report: &mut Report<'_>,
-    ) -> Result<Infallible, VerbError> {
+    ) -> Result<!, VerbError> {
         let (prune_every, mut pruned) = ((self.args.keep / 10).min(PRUNE_INTERVAL_MAX), None::<Instant>);
         while let Some((staged, permit)) = queued.recv().await {
             // A full backup must not fill the queue while it is uploaded.

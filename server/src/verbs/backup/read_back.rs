@@ -1,6 +1,5 @@
 //! The stage of a follower that reads its chain back, so that damage is found before a restore needs the chain.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use godwit_bucket::{Repository, RepositoryError};
@@ -14,7 +13,7 @@ const OBJECT_PAUSE: Duration = Duration::from_millis(10);
 const PASS_PAUSE: u32 = 10;
 
 impl Follower<'_> {
-    pub(super) async fn read_back(&self) -> Infallible {
+    pub(super) async fn read_back(&self) -> ! {
         loop {
             let mut cost = Duration::ZERO;
             if let Some(head) = self.head.get() {

@@ -6,7 +6,6 @@
 //! A point that waits for a [lost](super::outage) shard or keyspace is begun again without it, and is then partial.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use godwit_backup::{Backup, Content, Form, History, Manifest, Order, Unavailable};
@@ -77,7 +76,7 @@ impl<'a> Taker<'a> {
         }
     }
 
-    pub(super) async fn run(mut self) -> Result<Infallible, VerbError> {
+    pub(super) async fn run(mut self) -> Result<!, VerbError> {
         loop {
             if let Some((anchor, Plan::Anchor)) = Box::pin(self.step(None)).await? {
                 Box::pin(self.rebase(anchor)).await?;
@@ -100,7 +99,7 @@ impl<'a> Taker<'a> {
         follower.unused_base.set(Some(base.clone()));
         let making = async {
             made.set(Some(make_base(follower, &base, form, policy).await));
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
         let going_on = async {
             let mut plan = Plan::Beside { anchor };
@@ -125,7 +124,7 @@ impl<'a> Taker<'a> {
         };
         tokio::select! {
             ended = going_on => ended?,
-            never = Box::pin(making) => match never {},
+            never = Box::pin(making) => never,
         }
         follower.abandon(&follower.unused_base).await;
         Ok(())

@@ -56,7 +56,7 @@ pub async fn keyspace(
     };
     let (mut document, text) = tokio::select! {
         output = Box::pin(run(hosts, &admin, args.verb)) => output?,
-        never = Box::pin(super::start::report_wait(hosts, created.as_deref())) => match never {},
+        never = Box::pin(super::start::report_wait(hosts, created.as_deref())) => never,
     };
     if let Some(name) = confined {
         crate::verbs::confine::wait(hosts, client::Confined::Keyspace(name.clone())).await?;

@@ -1,6 +1,5 @@
 //! What `keyspace create` says while the new keyspace does not serve.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use client::{AdminClient, Alarms};
@@ -11,10 +10,10 @@ use crate::verbs::{probe, security, text};
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Prints each new reason for the wait, if a keyspace is being `created`.
-pub(super) async fn report_wait(hosts: &ConnectArgs, created: Option<&str>) -> Infallible {
+pub(super) async fn report_wait(hosts: &ConnectArgs, created: Option<&str>) -> ! {
     let admin = AdminClient::new(security::client_config(&hosts.connect));
     let (Some(name), Ok(admin)) = (created, admin) else {
-        match std::future::pending::<Infallible>().await {}
+        std::future::pending::<!>().await
     };
     let mut reported = String::new();
     loop {

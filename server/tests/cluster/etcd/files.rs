@@ -1,6 +1,5 @@
 //! etcd's file formats, without a host.
 
-use std::convert::Infallible;
 use std::io::Cursor;
 use std::path::Path;
 
@@ -59,7 +58,7 @@ fn what_is_written_is_read() {
         let (bytes, pieces) = write(
             contents.clone(),
             outlines.collect(),
-            pairs.iter().cloned().map(Ok::<_, Infallible>),
+            pairs.iter().cloned().map(Ok::<_, !>),
         );
         let file = Vec::from_iter(pieces.flatten()).concat();
         pairs.sort_by(|a, b| a.key.cmp(&b.key));
