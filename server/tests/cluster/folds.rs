@@ -73,7 +73,10 @@ async fn a_folded_shard_is_restarted_split_merged_scrubbed_erased_and_backed_up(
     assert_eq!(run("all"), expected);
     run("retry g admin merge 1 --wait");
     wait_until_folded(&monitors, 1.0).await;
-    assert_eq!(run("retry g admin scrub; retry g admin erase; all"), expected);
+    assert_eq!(
+        run("retry g admin scrub; retry g admin erase --wait; all"),
+        expected
+    );
 
     cluster.hosts.iter_mut().for_each(|host| host.kill());
     let data = cluster.hosts[0].folder.join("data/replicas");
