@@ -317,6 +317,22 @@ def test_a_commit_requires_its_locks(db: Client, other: Client, us: Host, eu: Ho
     assert db.add("z", 0) == 1
 
 
+def test_a_failed_commit_does_not_wait_for_its_own_place(db: Client, us: Host) -> None:
+    def seconds_of_second_failure() -> float:
+        """The first failure queues for the absent entity's marker, and the second is recorded there."""
+        creation = put(new_entity(), b"k")
+        ticket = us.commit(commit_of(stale, creation)).ticket
+        ticket = us.stub.Read(pb.ReadRequest(ticket=ticket), timeout=TIMEOUT_S).ticket
+        began = time.monotonic()
+        assert not us.commit(commit_of(stale, creation, ticket=ticket)).committed
+        return time.monotonic() - began
+
+    stale = us.read(get("", b"a"))
+    db.put("a", "")
+    # A place lasts for 2 s. On a busy machine, some tries are slow anyway.
+    assert any(seconds_of_second_failure() < 1 for _ in range(8))
+
+
 def test_damaged_proofs_and_tickets_are_refused(db: Client, us: Host, name: str) -> None:
     def damaged(intact: bytes, other: bytes) -> list[bytes]:
         places = 0, len(intact) // 2, len(intact) - 1

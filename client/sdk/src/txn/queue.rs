@@ -71,6 +71,10 @@ impl Place {
         place
     }
 
+    pub(super) fn is_queued(&self) -> bool {
+        !self.joined.is_empty()
+    }
+
     /// Stays in the queues, for a later call. Returns the ticket, and whether it is in any queue.
     pub(super) fn suspend(mut self) -> (u64, bool) {
         self.ticket();

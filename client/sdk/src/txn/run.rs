@@ -19,7 +19,7 @@ use super::tx::{Attempt, Tx};
 use super::unchanged::are_unchanged;
 use crate::client::Client;
 use crate::error::{End, Failure};
-use crate::proto::Hold;
+use crate::proto::{Enqueue, Hold};
 use crate::setback::Refusal;
 
 /// A reader's attempts without a cut.
@@ -28,6 +28,8 @@ const OPTIMISTIC_READS: u32 = 2;
 const RACING_WRITES: u32 = 3;
 /// The longest pause, in multiples of the client's longest backoff.
 const BACKOFFS_MAX: u32 = 5;
+/// Below every ticket, so queues and writers' gates let its steps pass. Readers' gates hold them.
+const TURN_TOKEN: u64 = Enqueue::TICKET_MIN - 1;
 
 /// What a writer gains by waiting.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,6 +86,8 @@ pub(crate) struct Retries {
     place: Place,
     /// Whether the queues have admitted the next attempt.
     is_admitted: bool,
+    /// It commits within the turn of another transaction. See [`Self::aside`].
+    shares_turn: bool,
     gates: Option<Gates>,
     /// For the first attempt.
     prediction: Option<Prediction>,
@@ -181,6 +185,7 @@ impl Retries {
             queued_attempts: 0,
             latest: None,
             is_admitted: false,
+            shares_turn: false,
             gates: None,
             prediction: None,
         }
@@ -205,6 +210,14 @@ impl Retries {
             queued_attempts: standing.queued_attempts.min(u32::MAX / 2),
             ..Self::new(budget, Contender::Detached)
         }
+    }
+
+    /// For a commit between two attempts of this transaction. With a new ticket it would wait until this one's places
+    /// have expired, and with the same ticket it would end them.
+    pub(crate) fn aside(&self) -> Self {
+        let mut aside = Self::new(self.budget.clone(), Contender::Racing);
+        aside.shares_turn = self.place.is_queued();
+        aside
     }
 
     /// Ends this call without giving up the places and gates.
@@ -296,7 +309,11 @@ impl Retries {
                 return Ok(None);
             }
             self.is_admitted = false;
-            let done = match commit(attempt, terms, self.place.ticket()).await {
+            let token = match self.shares_turn {
+                true => TURN_TOKEN,
+                false => self.place.ticket(),
+            };
+            let done = match commit(attempt, terms, token).await {
                 Err(failure) if rests_on_outdated_reads(attempt, &failure).await => None,
                 done => done?,
             };

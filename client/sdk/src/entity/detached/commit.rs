@@ -19,8 +19,7 @@ use crate::error::{End, Failure};
 use crate::proto::action::Act;
 use crate::proto::{Action, KeyValue, Transaction};
 use crate::txn::{
-    Attempt, Committed, Contender, Proof, RangeMap, Retries, SPANS_MAX, Terms, Ticket, anchor_in, between,
-    written_by,
+    Attempt, Committed, Proof, RangeMap, Retries, SPANS_MAX, Terms, Ticket, anchor_in, between, written_by,
 };
 
 /// The proofs that are checked to name the stale ones. Each takes a request.
@@ -125,7 +124,8 @@ impl Committing<'_> {
         let took = left.saturating_sub(budget.left());
         let named = if refusal.is_some() { 0 } else { NAMED_PROOFS_MAX };
         let checks = Vec::from_iter(self.proofs.iter().take(named).map(|proof| proof.is_stale(budget)));
-        match (join(self.record_failure(), join_all(checks)).await, refusal) {
+        let recording = self.record_failure(retries.aside());
+        match (join(recording, join_all(checks)).await, refusal) {
             ((Ok(Some(earlier)), _), _) => Ok(earlier),
             (_, Some(Err(refusal))) => Err(refusal),
             ((Err(failure), _), _) => Err(failure),
@@ -175,11 +175,10 @@ impl Committing<'_> {
     }
 
     /// Returns the outcome of an earlier copy, if that took effect.
-    async fn record_failure(&self) -> Result<Option<Verdict>, Failure> {
+    async fn record_failure(&self, mut retries: Retries) -> Result<Option<Verdict>, Failure> {
         let Some(anchor) = self.anchor else {
             return Ok(None);
         };
-        let mut retries = Retries::new(self.call.budget.clone(), Contender::Racing);
         let is_anchor = |proof: &&Proof| proof.visit.as_ref().is_some_and(|it| it.entity == anchor.entity);
         let mut known = self.proofs.iter().find(is_anchor);
         loop {
