@@ -120,6 +120,7 @@ func TestOutcomesComeFromValidatedReads(t *testing.T) {
 		"result":  func(*Tx) error { return nil },
 		"write":   func(tx *Tx) error { tx.Put("stale/written", nil); return nil },
 		"refusal": func(tx *Tx) error { tx.Append("", nil); return nil },
+		"missing": func(tx *Tx) error { tx.Entity("missing", "a").Put("k", nil); return nil },
 		"error":   func(*Tx) error { return errors.New("stale") },
 		"panic":   func(*Tx) error { panic("stale") },
 	} {

@@ -22,6 +22,9 @@ const (
 	readOnlyAttempts = 3
 )
 
+// writeRefusals are the reasons for which a host can refuse a commit without having validated its reads.
+var writeRefusals = []Reason{ErrInvalid, ErrTooLarge, ErrNotANumber, ErrOverflow, ErrUnknownCollection, ErrPermissionDenied}
+
 // Transact runs function, and commits its writes if it returns nil and nothing that it has read has changed. After a
 // change it runs the function again, until the client's timeout has passed, and then fails with [ErrConflict].
 //
@@ -96,7 +99,7 @@ func (r *run) execute(function func(*Tx) error) (verdict txResponse, err error) 
 			r.appends[index].key.Store(string(key))
 		}
 		// Stale reads may have caused writes that are refused.
-		if !hasReason(outcome, ErrInvalid, ErrTooLarge, ErrNotANumber, ErrOverflow) || errors.Is(outcome, ErrMaybeApplied) {
+		if !hasReason(outcome, writeRefusals...) || errors.Is(outcome, ErrMaybeApplied) {
 			return verdict, outcome
 		}
 	}
