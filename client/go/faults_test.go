@@ -75,6 +75,20 @@ func TestUnknownOutcomes(t *testing.T) {
 	fails(t, connect(patience, silent).Put(short, "k", nil), context.DeadlineExceeded)
 }
 
+func TestRefusedConnectionKeepsAnUnknownOutcome(t *testing.T) {
+	defer failOnPanic(t)
+	var host *httptest.Server
+	host = httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		host.Listener.Close()
+		panic(http.ErrAbortHandler)
+	}))
+	host.Start()
+	defer host.Close()
+	client := connect(3*time.Second, host.Listener.Addr().String())
+	fails(t, client.Put(ctx, "k", nil), ErrUnavailable, ErrMaybeApplied)
+	fails(t, client.Put(ctx, "k", nil), ErrUnavailable)
+}
+
 func TestFailoverAndReturn(t *testing.T) {
 	defer failOnPanic(t)
 	var ready atomic.Bool
