@@ -60,7 +60,7 @@ func (e TxEntity) Passive() TxEntity {
 	return e
 }
 
-// Destroy removes the entity with its keys.
+// Destroy removes the entity with its keys and its pin. A later put, add or append creates it anew.
 func (e TxEntity) Destroy() { e.write(operation{Destroy: true}, nil) }
 
 // Get returns a key's value, or [ErrNotFound].

@@ -61,7 +61,11 @@ def godwit_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevClus
 
 @pytest.fixture
 def godwit_client(godwit_cluster: DevCluster) -> Iterator[Client]:
-    """A client of `godwit_cluster`, whose keys and entities are deleted before the test."""
+    """A client of `godwit_cluster`, whose keys and entities are deleted before the test.
+
+    Collections stay. A scan of plain keys that covers one shows a tombstone for each entity that was
+    destroyed in the last six minutes.
+    """
     with Client(godwit_cluster.endpoints, timeout=60) as client:
         collections: set[bytes] = set()
         for pair in client.scan():
