@@ -84,7 +84,7 @@ export function connect(endpoints: string | readonly string[], options: ConnectO
   };
   const headers: Record<string, string> = { "content-type": "application/json" };
   if (options.origin !== undefined) headers["godwit-origin"] = headerValue("origin", options.origin);
-  if (options.user !== undefined) headers["godwit-user"] = headerValue("user", options.user);
+  if (options.user !== undefined) headers["godwit-user"] = userHeader(options.user);
   const transport = new Transport({
     hosts: new Hosts(urls, isReady),
     fetch: send,
@@ -102,7 +102,7 @@ export class Client extends Keys {
   /** The same client, whose calls carry this user id. */
   withUser(user: string): Client {
     const { settings } = this.transport;
-    const headers = { ...settings.headers, "godwit-user": headerValue("user", user) };
+    const headers = { ...settings.headers, "godwit-user": userHeader(user) };
     return new Client(new Transport({ ...settings, headers }));
   }
 
@@ -269,6 +269,12 @@ function moving(options: CallOptions) {
 function headerValue(name: string, value: string): string {
   if (typeof value === "string" && /^[!-~]([ -~]*[!-~])?$/.test(value)) return value;
   throw invalid(`${name} must be printable ASCII, not empty and without surrounding spaces`);
+}
+
+/** Encoded as the other clients do it, so that a user has one id. */
+function userHeader(user: string): string {
+  if (typeof user !== "string" || !user || !user.isWellFormed()) throw invalid("user must be text, and not empty");
+  return user.replace(/[^!-~]+/g, encodeURIComponent);
 }
 
 function authorizationOf({ token, login, password }: ConnectOptions): (() => Promise<string>) | undefined {

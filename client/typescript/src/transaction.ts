@@ -18,6 +18,16 @@ const READS_MAX = 128;
 /** A long read-only function may use up the timeout in one attempt. */
 const READ_ONLY_ATTEMPTS = 3;
 
+/** A host can refuse a commit for these without having validated its reads. */
+const WRITE_REFUSALS = [
+  "INVALID",
+  "TOO_LARGE",
+  "NOT_A_NUMBER",
+  "OVERFLOW",
+  "UNKNOWN_COLLECTION",
+  "PERMISSION_DENIED",
+] as const;
+
 /** The key of an append, which the commit chooses. */
 export class PendingKey {
   /** @internal */
@@ -51,6 +61,10 @@ class Attempt {
     private readonly options: CallOptions,
     private ticket: string,
   ) {}
+
+  get hasLostContact(): boolean {
+    return hasReason(this.#failedRead?.error, "UNAVAILABLE", "CANCELLED");
+  }
 
   checkOpen(): void {
     if (!this.#running.isOpen)
@@ -210,7 +224,7 @@ export class TransactionKeys {
 }
 
 export class TransactionEntity extends TransactionKeys {
-  /** Removes the entity with its keys. */
+  /** Removes the entity with its keys and its pin. A later write creates it anew. */
   destroy(): void {
     this.attempt.write({ entity: this.scope, destroy: true });
   }
@@ -255,14 +269,13 @@ export async function transact<T>(
       try {
         verdict = await attempt.commit(attempt.writes);
       } catch (error) {
-        if (!hasReason(error, "INVALID", "TOO_LARGE", "NOT_A_NUMBER", "OVERFLOW") || error.maybeApplied)
-          throw error;
+        if (!hasReason(error, ...WRITE_REFUSALS) || error.maybeApplied) throw error;
         // Stale reads may have caused the refused writes.
         outcome = { error };
       }
     }
     // A validation would only fail in the same way, after another timeout.
-    if ("error" in outcome && hasReason(outcome.error, "UNAVAILABLE", "CANCELLED")) throw outcome.error;
+    if ("error" in outcome && attempt.hasLostContact) throw outcome.error;
     const { committed, appendedKeys, ticket: place } = verdict ?? (await attempt.commit([]));
     if (committed) {
       if ("error" in outcome) throw outcome.error;

@@ -167,6 +167,23 @@ test("neither a result nor an error comes from a stale read", async () => {
   }
 });
 
+test("a refusal or another call's failure that follows from a stale read is retried", async () => {
+  const other = connect(endpoint, { timeoutMs });
+  const slips = [
+    (tx: Transaction) => tx.entity("missing", "a").put("k", ""),
+    () => other.get("k", { signal: AbortSignal.abort() }),
+  ];
+  for (const slip of slips) {
+    await db.put("stale", "old");
+    const value = await db.transact(async (tx) => {
+      const value = await tx.text("stale");
+      if (value === "old") await other.put("stale", "new").then(async () => void (await slip(tx)));
+      return value;
+    });
+    assert.equal(value, "new");
+  }
+});
+
 test("a misused transaction commits nothing", async () => {
   const usage = { reason: "USAGE" };
   const leaked = await db.transact((tx) => tx);

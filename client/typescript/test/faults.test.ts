@@ -68,14 +68,14 @@ test("a write fails over unchanged, and calls return to the first host", async (
   const proxy = await fakeHost(t, (_, response) => void response.writeHead(502).end("Bad Gateway"));
   const far = await fakeHost(t, () => ({}));
   const db = connect([near.endpoint, proxy.endpoint, far.endpoint], { timeoutMs, origin: "eu" }).withUser(
-    "ann",
+    "Zoë 😀",
   );
   await db.get("a");
   await db.put("a", "1");
   assert.deepEqual([near.calls.length, far.calls.length], [1, 2]);
   assert.deepEqual(
     [far.calls[1]!.headers["godwit-origin"], far.calls[1]!.headers["godwit-user"]],
-    ["eu", "ann"],
+    ["eu", "Zo%C3%AB%20%F0%9F%98%80"],
   );
   await connect([proxy.endpoint, far.endpoint], { timeoutMs }).put("b", "2");
   assert(far.calls[2]!.body.requestId);
@@ -316,7 +316,7 @@ test("slips are refused before any call", async () => {
     () => connect([], { fetch }),
     () => connect("dns:///fake", { fetch }),
     () => connect("fake", { fetch, login: "ann" }),
-    () => db.withUser("zoë"),
+    () => db.withUser("\ud800"),
     () => db.entity("a/b", "c"),
     () => db.entity("a", undefined as never),
     () => db.put("a", undefined as never),
