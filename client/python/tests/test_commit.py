@@ -333,6 +333,22 @@ def test_a_failed_commit_does_not_wait_for_its_own_place(db: Client, us: Host) -
     assert any(seconds_of_second_failure() < 1 for _ in range(8))
 
 
+def test_a_retry_with_other_keys_releases_the_earlier_ones(db: Client, us: Host) -> None:
+    def seconds_of_a_put() -> float:
+        ticket = us.commit(commit_of(stale[b"a"], put("", b"a"))).ticket
+        ticket = us.stub.Read(pb.ReadRequest(ticket=ticket), timeout=TIMEOUT_S).ticket
+        assert not us.commit(commit_of(stale[b"z"], put("", b"z"), ticket=ticket)).committed
+        began = time.monotonic()
+        db.transact(lambda tx: tx.put("a", ""))
+        return time.monotonic() - began
+
+    stale = {key: us.read(get("", key)) for key in (b"a", b"z")}
+    for key in stale:
+        db.put(key, "")
+    # Gates last for 1 s. On a busy machine, some tries are slow anyway.
+    assert any(seconds_of_a_put() < 0.5 for _ in range(8))
+
+
 def test_damaged_proofs_and_tickets_are_refused(db: Client, us: Host, name: str) -> None:
     def damaged(intact: bytes, other: bytes) -> list[bytes]:
         places = 0, len(intact) // 2, len(intact) - 1

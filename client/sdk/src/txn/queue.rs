@@ -160,6 +160,14 @@ impl Place {
         }
     }
 
+    /// Leaves the queues of shards that have none of these keys.
+    pub(super) fn keep_only(&mut self, keys: &Footprint) {
+        let wanted = self.divide(keys);
+        let kept = BTreeMap::from_iter(self.joined.extract_if(.., |shard, _| wanted.contains_key(shard)));
+        self.leave();
+        self.joined = kept;
+    }
+
     pub(super) fn leave(&mut self) {
         for key in std::mem::take(&mut self.joined).into_values() {
             let request = Enqueue {

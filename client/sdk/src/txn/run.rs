@@ -220,6 +220,12 @@ impl Retries {
         aside
     }
 
+    /// Gives up the places and gates for the keys `before` that a ticket with the keys `now` would not find again.
+    pub(super) fn narrow(&mut self, before: &Footprint, now: &Footprint) {
+        self.place.keep_only(now);
+        self.gates.take_if(|_| !before.has_reads_of(now));
+    }
+
     /// Ends this call without giving up the places and gates.
     pub(super) fn suspend(self) -> Standing {
         let (ticket, is_queued) = self.place.suspend();

@@ -59,10 +59,12 @@ struct Encoded {
 
 impl Ticket {
     /// For the attempt after one that has conflicted.
-    pub(crate) fn after(retries: Retries, failed: &Attempt, took: Duration) -> Self {
+    pub(crate) fn after(&self, mut retries: Retries, failed: &Attempt, took: Duration) -> Self {
+        let failed = Failed::of(failed, took);
+        retries.narrow(&self.failed.keys, &failed.keys);
         Self {
             standing: retries.suspend(),
-            failed: Failed::of(failed, took),
+            failed,
             must_wait: true,
             ..Self::default()
         }

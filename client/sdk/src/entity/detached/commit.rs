@@ -134,7 +134,7 @@ impl Committing<'_> {
                 budget.client.shared().counters.retries.add(1);
                 Ok(Verdict::Conflict {
                     stale: Vec::from_iter((0..stale.len()).filter(|index| stale[*index])),
-                    ticket: Ticket::after(retries, &attempt, took).to_bytes(&budget.client),
+                    ticket: ticket.after(retries, &attempt, took).to_bytes(&budget.client),
                 })
             }
         }
