@@ -12,6 +12,7 @@
 //! they are needed, without a thread of their own: the program has nothing else to do.
 
 mod align;
+mod batch;
 mod boundaries;
 mod chain;
 mod changes;
@@ -36,6 +37,7 @@ mod unavailable;
 mod unfinished;
 mod verify;
 
+pub use batch::{Batched, PUTS_AT_ONCE, Room, is_refusal, write_batch};
 pub use boundaries::restore_boundaries;
 pub use chain::{Backup, Chain, ChainError};
 pub use closure::{Closure, closes_part, written_ranges};

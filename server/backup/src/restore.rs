@@ -12,23 +12,18 @@ use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use client::{Action, Client, Expiry, KeyRange, KeyValue, Lease, MutationError, ReadError, Transaction};
+use client::{Action, Client, Expiry, KeyRange, KeyValue, Lease, MutationError, ReadError};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{
     Closure, Progress, SHARDS_AT_ONCE,
+    batch::{Batched, PUTS_AT_ONCE, Room, write_batch},
     chain::Chain,
     merge::{Merged, ReadRunError},
 };
 
 /// Batches of one shard of the backup that are under way at once.
 const BATCHES_AT_ONCE: usize = 8;
-/// Of a batch that is written pair by pair.
-const PUTS_AT_ONCE: usize = 8;
-/// The default of `limits.transaction_actions_max`.
-const BATCH_PAIRS_MAX: usize = 128;
-/// Of keys and values. A larger pair is a batch of its own.
-const BATCH_BYTES_MAX: usize = 256 << 10;
 /// How often a pair is put, at most, while it is not known whether it was.
 const ATTEMPTS_MAX: u32 = 3;
 const KEY_BYTES_SHOWN: usize = 100;
@@ -276,14 +271,12 @@ impl Restore<'_> {
         let Some(first) = pairs.next().transpose()? else {
             return Ok(None);
         };
-        let range = self.client.locate(&first.key).range;
-        let (mut bytes, mut batch) = (first.key.len() + first.value.len(), vec![first]);
-        while let Some(Ok(next)) = pairs.peek() {
-            bytes += next.key.len() + next.value.len();
-            if batch.len() == BATCH_PAIRS_MAX || bytes > BATCH_BYTES_MAX || !range.contains(&next.key) {
-                break;
-            }
-            batch.extend(pairs.next().transpose()?);
+        let mut room = Room::in_shard_of(self.client, &first.key);
+        let mut fits = |pair: &KeyValue| room.take_pair(&pair.key, pair.value.len());
+        fits(&first);
+        let mut batch = vec![first];
+        while let Some(next) = pairs.next_if(|next| next.as_ref().is_ok_and(&mut fits)) {
+            batch.push(next?);
         }
         Ok(Some(batch))
     }
@@ -295,15 +288,15 @@ impl Restore<'_> {
             self.put_each(leased, Some(&self.client.lease(RESTORED_LEASE_TTL)))
                 .await?;
         }
-        let transaction = batch.iter().fold(Transaction::new(), |transaction, pair| {
+        let actions = Vec::from_iter(batch.iter().map(|pair| {
             let (key, expiry) = (pair.key.clone(), self.client.restored_expiry(pair.expiry()));
-            transaction.then(match pair.version {
+            match pair.version {
                 0 => Action::delete(key),
                 _ => Action::put_with_ttl(key, pair.value.clone(), expiry),
-            })
-        });
-        // The cluster may allow only smaller transactions. Single puts also name the key that fails.
-        if batch.len() <= 1 || self.client.transact(transaction).await.is_err() {
+            }
+        }));
+        // Each key is written once, so single puts may follow an unknown outcome too.
+        if write_batch(self.client, actions).await != Ok(Batched::Written) {
             self.put_each(batch, None).await?;
         }
         let written = self.written.fetch_add(count, Ordering::Relaxed) + count;
