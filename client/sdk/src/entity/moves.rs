@@ -182,7 +182,7 @@ impl Entity {
         Ok(!is_movable(&size))
     }
 
-    async fn slot_in(&self, region: &str) -> Result<u32, EntityError> {
+    pub(super) async fn slot_in(&self, region: &str) -> Result<u32, EntityError> {
         if self
             .client
             .known_collection(self.collection())

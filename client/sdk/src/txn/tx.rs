@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 
 use super::budget::Budget;
 use super::cut::{Cut, pass};
@@ -14,6 +14,7 @@ use super::function::Function;
 use super::predict::Prediction;
 use super::queue::Footprint;
 use super::spans::{RangeMap, single, written_by};
+use crate::Action;
 use crate::add::{adding, checked_sum, sum};
 use crate::append::PendingKey;
 use crate::entity::Visited;
@@ -23,7 +24,9 @@ use crate::operation::KeyRange;
 use crate::own_leases::lease_use;
 use crate::paging::{At, Content, Order, Page, Pager};
 use crate::proto::action::Act;
-use crate::proto::{Delete, DeleteRange, Hold, KeyValue, Put};
+use crate::proto::action_result::Result as Acted;
+use crate::proto::{Delete, DeleteRange, Hold, KeyValue, Put, Transaction, mutation, reply};
+use crate::request::Operation;
 use crate::setback::Refusal;
 
 /// One attempt of a transaction, as [`Client::run`](crate::Client::run) passes it to the application. Writes
@@ -205,6 +208,45 @@ impl Attempt {
             self.note(read);
             Ok(pair)
         })
+    }
+
+    /// The same for many keys. Those of one shard are read by a transaction of gets, which takes a log entry, but far
+    /// less CPU time than a request for each. It fails if there are more keys than a transaction may have actions.
+    pub(crate) async fn all_stored(&self, keys: &[Bytes]) -> Result<Vec<Option<KeyValue>>, Failure> {
+        if keys.len() > 1
+            && !self.has_cut()
+            && let Some((pairs, revision)) = self.fetch_together(keys).await?
+        {
+            keys.iter()
+                .for_each(|key| self.note_read(single(key), revision, None));
+            return Ok(pairs);
+        }
+        try_join_all(Vec::from_iter(keys.iter().map(|key| self.stored(key.clone())))).await
+    }
+
+    /// With the shard's revision. `None` if the keys lie in several shards, or the reply with the pairs was lost.
+    async fn fetch_together(&self, keys: &[Bytes]) -> Result<Option<(Vec<Option<KeyValue>>, u64)>, Failure> {
+        let gets = mutation::Op::Transaction(Transaction {
+            then: keys.iter().map(|key| Action::get(key.clone()).0).collect(),
+            ..Transaction::default()
+        });
+        let answer = match self.budget.send(Operation::Mutation(gets)).await {
+            // Whatever became of it, it has changed nothing.
+            Err(failure) if failure.is_outcome_unknown() => Err(Failure {
+                end: End::Deadline,
+                ..failure
+            }),
+            answer => answer,
+        }?;
+        let results = match answer.result {
+            reply::Result::Transaction(result) if !result.replayed => result.results,
+            _ => return Ok(None),
+        };
+        let pairs = Vec::from_iter(results.into_iter().filter_map(|acted| match acted.result? {
+            Acted::Get(found) => Some(found.pair),
+            _ => None,
+        }));
+        Ok((pairs.len() == keys.len()).then_some((pairs, answer.revision)))
     }
 
     /// Reads a key as the buffered writes leave it. A put or deletion among them spares the read, and its conflicts.
