@@ -27,7 +27,7 @@ pub use columns::fold;
 pub use error::{Error, Problem};
 pub use formats::accesses::{AccessLogEntry, Accesses};
 pub use formats::addresses::{AddressRow, read_addresses};
-pub use formats::objects::{Object, Objects};
+pub use formats::objects::{Content, Object, Objects};
 pub use formats::places::{HostRow, Place, read_hosts, read_origins, read_zones};
 pub use formats::round_trips::{RoundTrips, ZONES_MAX, read_round_trips};
 pub use formats::split_keys::{read_split_keys, split_key_line};

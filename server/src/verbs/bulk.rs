@@ -236,7 +236,7 @@ async fn delete_each(
 }
 
 /// The cause, if a host refused a write for its memory until the deadline.
-fn lack_of_memory(error: &MutationError) -> Option<&str> {
+pub(super) fn lack_of_memory(error: &MutationError) -> Option<&str> {
     match error {
         MutationError::Deadline { cause, .. }
         | MutationError::Unavailable { cause, .. }

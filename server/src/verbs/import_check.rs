@@ -98,7 +98,7 @@ impl<'a> Destinations<'a> {
     }
 
     /// Refuses a record that has no place in the cluster, and spells its region as the cluster does.
-    pub(super) async fn resolve(&mut self, record: &mut Record) -> Result<(), RowError> {
+    pub(super) async fn resolve(&mut self, record: &mut Record<'_>) -> Result<(), RowError> {
         let Some(name) = &record.entity else {
             let is_within = |name: &&String| {
                 let rest = record
@@ -210,7 +210,7 @@ impl Repeats {
             file.rewind()?;
             file.read_to_end(&mut bytes)?;
             let (hashes, _) = bytes.as_chunks_mut::<8>();
-            hashes.sort_unstable();
+            hashes.sort_unstable_by_key(|hash| u64::from_le_bytes(*hash));
             repeats += hashes.windows(2).filter(|pair| pair[0] == pair[1]).count() as u64;
         }
         Ok(repeats)

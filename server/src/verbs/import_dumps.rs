@@ -2,14 +2,14 @@
 //!
 //! Such a field is honoured, or its file is refused. Dropping it would make a session permanent or store base64.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::Bytes;
 use client::Expiry;
 use ml::table::{excerpt, fold};
 
-use super::import_fields::{Fields, RowError, is_filled, text_of};
+use super::import_fields::{Fields, Raw, RowError};
 use crate::cli::from_hex;
 
 /// What a number in a field of expiry counts.
@@ -69,13 +69,13 @@ pub(super) fn take_expiry(fields: &mut Fields<'_>) -> Result<Expiry, RowError> {
 
 /// Takes one field as the expiry. Under an unknown name it is a time.
 pub(super) fn take_expiry_in(fields: &mut Fields<'_>, name: &str) -> Result<Expiry, RowError> {
-    let Some(json) = fields.take_filled(name) else {
+    let Some(raw) = fields.take_filled(name) else {
         return Ok(Expiry::Never);
     };
-    let (text, folded) = (text_of(json)?, fold(name));
+    let (text, folded) = (raw.text()?, fold(name));
     let known = EXPIRIES.iter().find(|(known, _)| *known == folded);
     let clock = known.map_or(Clock::Unix, |(_, clock)| *clock);
-    if json.starts_with('"') && may_group_thousands(text.trim()) {
+    if raw.is_string() && may_group_thousands(text.trim()) {
         return Err(unclear(
             name,
             text,
@@ -141,7 +141,7 @@ fn expiry_at(date: &str) -> Option<Expiry> {
 pub(super) fn take_lease(fields: &mut Fields<'_>) -> bool {
     let id = ["lease", "lease_text"]
         .into_iter()
-        .find_map(|name| text_of(fields.peek(name)?).ok()?.trim().parse::<f64>().ok());
+        .find_map(|name| fields.peek(name)?.text().ok()?.trim().parse::<f64>().ok());
     if id.is_some() {
         fields.take("lease");
         fields.take("lease_text");
@@ -153,36 +153,40 @@ pub(super) fn take_lease(fields: &mut Fields<'_>) -> bool {
 /// Whether the row is Consul's. Other stores have numeric flags too, so base64 beside foreign fields is refused.
 /// So is base64 beside empty flags, which Consul never writes.
 pub(super) fn is_consuls(fields: &Fields<'_>) -> Result<bool, RowError> {
-    let may_be_number =
-        |json: &&str| !is_filled(json) || json.trim_matches(['"', ' ']).parse::<f64>().is_ok();
+    let may_be_number = |raw: &Raw<'_>| {
+        !raw.is_filled()
+            || raw
+                .text()
+                .is_ok_and(|text| text.trim_matches(' ').parse::<f64>().is_ok())
+    };
     let Some(flags) = fields.peek("flags").filter(may_be_number) else {
         return Ok(false);
     };
     let doubt = match fields.names().find(|name| !is_among(CONSUL_FIELDS, name)) {
-        _ if !is_filled(flags) => "its flags are empty. Set them to 0 to decode the values".to_owned(),
+        _ if !flags.is_filled() => "its flags are empty. Set them to 0 to decode the values".to_owned(),
         Some(foreign) => format!(
             "it has the field {}. Name that in --ignore-field to decode them",
             excerpt(foreign)
         ),
         None => return Ok(true),
     };
-    let value = text_of(fields.peek("value").unwrap_or_default())?;
-    match !value.is_empty() && BASE64_STANDARD.decode(value).is_ok() {
+    let value = fields.peek("value").unwrap_or(Raw::Cell("")).text()?;
+    match !value.is_empty() && BASE64_STANDARD.decode(value.as_bytes()).is_ok() {
         true => Err(RowError::MaybeConsul(doubt)),
         false => Ok(false),
     }
 }
 
 /// Consul's API writes an empty value as null.
-pub(super) fn take_consuls_value(fields: &mut Fields<'_>) -> Result<Bytes, RowError> {
+pub(super) fn take_consuls_value(fields: &mut Fields<'_>) -> Result<Cow<'static, [u8]>, RowError> {
     fields.take("flags");
-    let value = fields.take_filled("value").map(text_of).transpose()?;
+    let value = fields.take_filled("value").map(Raw::text).transpose()?;
     from_base64(value.unwrap_or_default().as_bytes(), "flags")
 }
 
 /// Takes the fields that name an encoding, and decodes `value` by them.
-pub(super) fn decoded(fields: &mut Fields<'_>, value: Bytes) -> Result<Bytes, RowError> {
-    let mut text = |name| fields.take_filled(name).map(text_of).transpose();
+pub(super) fn decoded<'a>(fields: &mut Fields<'_>, value: Cow<'a, [u8]>) -> Result<Cow<'a, [u8]>, RowError> {
+    let mut text = |name| fields.take_filled(name).map(Raw::text).transpose();
     let (flag, encoding) = (text("base64")?, text("encoding")?);
     let is_base64 = match flag {
         Some(flag) if is_among("true t yes 1", &flag) => true,
@@ -194,12 +198,12 @@ pub(super) fn decoded(fields: &mut Fields<'_>, value: Bytes) -> Result<Bytes, Ro
     match encoding {
         _ if is_base64 => from_base64(&value, "base64"),
         Some(name) if fold(&name) == "base64" => from_base64(&value, "encoding"),
-        Some(name) if fold(&name) == "hex" => {
-            from_hex(&String::from_utf8_lossy(&value)).map_err(|_| RowError::Undecodable {
+        Some(name) if fold(&name) == "hex" => from_hex(&String::from_utf8_lossy(&value))
+            .map(|bytes| Cow::Owned(bytes.into()))
+            .map_err(|_| RowError::Undecodable {
                 encoding: "hex",
                 field: "encoding",
-            })
-        }
+            }),
         Some(name) if !is_among(PLAIN_ENCODINGS, &name) => {
             Err(unclear("encoding", name, "base64, hex or utf-8"))
         }
@@ -207,10 +211,10 @@ pub(super) fn decoded(fields: &mut Fields<'_>, value: Bytes) -> Result<Bytes, Ro
     }
 }
 
-fn from_base64(value: &[u8], field: &'static str) -> Result<Bytes, RowError> {
+fn from_base64(value: &[u8], field: &'static str) -> Result<Cow<'static, [u8]>, RowError> {
     let (bytes, encoding) = (BASE64_STANDARD.decode(value), "base64");
     bytes
-        .map(Bytes::from)
+        .map(Cow::Owned)
         .map_err(|_| RowError::Undecodable { encoding, field })
 }
 
@@ -219,7 +223,7 @@ fn is_among(words: &str, name: &str) -> bool {
     words.split(' ').any(|word| word == folded)
 }
 
-fn unclear(name: &str, text: String, expected: &'static str) -> RowError {
-    let name = name.to_owned();
+fn unclear(name: &str, text: Cow<'_, str>, expected: &'static str) -> RowError {
+    let (name, text) = (name.to_owned(), text.into_owned());
     RowError::Unclear { name, text, expected }
 }

@@ -1,12 +1,12 @@
 //! The fields of one row of an import, and which of them have been used.
 //!
-//! A field keeps the text of its JSON value, so that numbers keep their digits and objects their order.
+//! A field borrows its cell of CSV or the text of its JSON value, so that numbers keep their digits and objects their order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Cow;
 
 use client::entity::EntityError;
-use ml::table::{excerpt, find_name};
-use serde::de::{DeserializeOwned, IgnoredAny};
+use ml::table::{Content, excerpt, find_name};
+use serde::de::IgnoredAny;
 
 /// Why a row makes its file unfit for an import.
 #[derive(Debug, thiserror::Error)]
@@ -66,27 +66,106 @@ pub(super) enum RowError {
 }
 
 fn inner_hint(name: &str, json: &str) -> String {
-    let inner = fields_of(json).ok().and_then(|inner| inner.into_keys().next());
-    inner.map_or_else(String::new, |inner| {
+    let fields = fields_of(json).unwrap_or_default();
+    fields.first().map_or_else(String::new, |inner| {
         format!(
             "; name a field within it, such as {}",
-            excerpt(&format!("{name}.{inner}"))
+            excerpt(&format!("{name}.{}", inner.name))
         )
     })
 }
 
+/// What a field holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Raw<'a> {
+    /// Valid JSON, as it is written.
+    Json(&'a str),
+    /// A cell of CSV, which counts as a string.
+    Cell(&'a str),
+}
+
 /// Names match in any case, unless a field has the exact one.
+///
+/// Each row is asked for some twenty names that it lacks, so a miss must not allocate.
 pub(super) struct Fields<'a> {
-    all: BTreeMap<String, &'a str>,
-    used: BTreeSet<String>,
+    /// In the order of their names.
+    all: Vec<Field<'a>>,
+    has_ascii_names: bool,
+    has_objects: bool,
+}
+
+struct Field<'a> {
+    name: Cow<'a, str>,
+    raw: Raw<'a>,
+    is_used: bool,
+}
+
+impl<'a> Raw<'a> {
+    pub(super) fn is_null(self) -> bool {
+        matches!(self, Self::Json("null"))
+    }
+
+    pub(super) fn is_filled(self) -> bool {
+        !matches!(self, Self::Json("null" | r#""""#) | Self::Cell(""))
+    }
+
+    pub(super) fn is_string(self) -> bool {
+        !matches!(self, Self::Json(json) if !json.starts_with('"'))
+    }
+
+    /// Its JSON, if it is an object.
+    pub(super) fn object(self) -> Option<&'a str> {
+        match self {
+            Self::Json(json) if json.starts_with('{') => Some(json),
+            _ => None,
+        }
+    }
+
+    /// A string's content, or any other value as it is written.
+    pub(super) fn text(self) -> Result<Cow<'a, str>, RowError> {
+        Ok(match self {
+            Self::Json(json) if self.is_string() => match json.contains('\\') {
+                true => Cow::Owned(serde_json::from_str(json)?),
+                false => Cow::Borrowed(&json[1..json.len() - 1]),
+            },
+            Self::Json(text) | Self::Cell(text) => Cow::Borrowed(text),
+        })
+    }
+
+    /// The text of the field `name`, which names a key, an entity or a region.
+    pub(super) fn name_in(self, name: &str) -> Result<Cow<'a, str>, RowError> {
+        match self {
+            Self::Json(json) if !json.starts_with(|first: char| matches!(first, '"' | '-' | '0'..='9')) => {
+                let (name, json) = (name.to_owned(), json.to_owned());
+                Err(RowError::NotAName { name, json })
+            }
+            _ => self.text(),
+        }
+    }
 }
 
 impl<'a> Fields<'a> {
-    pub(super) fn parse(json: &'a str, ignored: &[String]) -> Result<Self, RowError> {
-        let mut all = fields_of(json)?;
-        all.retain(|name, _| !ignored.iter().any(|it| it.to_lowercase() == name.to_lowercase()));
-        let used = BTreeSet::new();
-        Ok(Self { all, used })
+    pub(super) fn of(content: &Content<'a>, ignored: &[String]) -> Result<Self, RowError> {
+        let mut all = match content {
+            Content::Json(json) => fields_of(json)?,
+            Content::Cells(cells) => {
+                let field = |&(name, cell): &(&'a str, &'a str)| Field::new(name.into(), Raw::Cell(cell));
+                sorted(cells.iter().map(field).collect())
+            }
+        };
+        for name in ignored.iter().map(|name| name.to_lowercase()) {
+            all.retain(|field| field.name.to_lowercase() != name);
+        }
+        Ok(Self {
+            has_ascii_names: all.iter().all(|field| field.name.is_ascii()),
+            has_objects: all.iter().any(|field| field.raw.object().is_some()),
+            all,
+        })
+    }
+
+    /// Those of a field that is an object.
+    pub(super) fn within(raw: Raw<'a>) -> Option<Self> {
+        Self::of(&Content::Json(raw.object()?), &[]).ok()
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
@@ -94,101 +173,115 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> + Clone {
-        self.all.keys().map(String::as_str)
+        self.all.iter().map(|field| &*field.name)
     }
 
     /// A field by its name, or else by a path such as `_id.$oid`.
-    pub(super) fn peek(&self, name: &str) -> Option<&'a str> {
-        self.find(name).map(|(_, json)| json).or_else(|| {
-            let (outer, inner) = name.split_once('.')?;
-            Self::parse(self.find(outer)?.1, &[]).ok()?.peek(inner)
-        })
+    pub(super) fn peek(&self, name: &str) -> Option<Raw<'a>> {
+        match self.find(name) {
+            Some(index) => Some(self.all[index].raw),
+            None => self.follow(name).map(|(raw, _)| raw),
+        }
     }
 
     /// The same, and counts the field as used. An object counts only if nothing else is in it.
-    pub(super) fn take(&mut self, name: &str) -> Option<&'a str> {
-        let json = self.peek(name)?;
-        let whole = self.find(name).or_else(|| {
-            let outer = self.find(name.split_once('.')?.0);
-            outer.filter(|(_, json)| fields_of(json).is_ok_and(|inner| inner.len() == 1))
-        });
-        let whole = whole.map(|(name, _)| name.to_owned());
-        self.used.extend(whole);
-        Some(json)
+    pub(super) fn take(&mut self, name: &str) -> Option<Raw<'a>> {
+        let (raw, whole) = match self.find(name) {
+            Some(index) => (self.all[index].raw, Some(index)),
+            None => self.follow(name)?,
+        };
+        if let Some(index) = whole {
+            self.all[index].is_used = true;
+        }
+        Some(raw)
     }
 
     /// An empty cell of CSV is an absent field.
-    pub(super) fn take_filled(&mut self, name: &str) -> Option<&'a str> {
-        self.take(name).filter(|json| is_filled(json))
+    pub(super) fn take_filled(&mut self, name: &str) -> Option<Raw<'a>> {
+        self.take(name).filter(|raw| raw.is_filled())
     }
 
-    pub(super) fn require(&mut self, name: &str) -> Result<&'a str, RowError> {
+    pub(super) fn require(&mut self, name: &str) -> Result<Raw<'a>, RowError> {
         match self.take(name) {
             None => Err(RowError::Missing(name.to_owned())),
-            Some("null") => Err(RowError::Null(name.to_owned())),
-            Some(json) => Ok(json),
+            Some(raw) if raw.is_null() => Err(RowError::Null(name.to_owned())),
+            Some(raw) => Ok(raw),
         }
     }
 
-    pub(super) fn unused(&self) -> impl Iterator<Item = (&str, &'a str)> {
-        let unused = self.all.iter().filter(|(name, _)| !self.used.contains(*name));
-        unused.map(|(name, json)| (name.as_str(), *json))
+    pub(super) fn unused(&self) -> impl Iterator<Item = (&str, Raw<'a>)> {
+        let unused = self.all.iter().filter(|field| !field.is_used);
+        unused.map(|field| (&*field.name, field.raw))
     }
 
-    fn find(&self, name: &str) -> Option<(&str, &'a str)> {
-        let name = find_name(self.names(), name)?;
-        Some((name, *self.all.get(name)?))
+    fn find(&self, name: &str) -> Option<usize> {
+        if self.has_ascii_names && name.is_ascii() {
+            let first = self
+                .all
+                .iter()
+                .position(|it| it.name.eq_ignore_ascii_case(name))?;
+            if self.all[first].name == name {
+                return Some(first);
+            }
+        }
+        let found = find_name(self.names(), name)?;
+        self.names().position(|name| name == found)
+    }
+
+    /// What a path leads to, and the index of its outer object if that has no other field.
+    fn follow(&self, path: &str) -> Option<(Raw<'a>, Option<usize>)> {
+        let (outer, inner) = self.has_objects.then_some(path)?.split_once('.')?;
+        let index = self.find(outer)?;
+        let fields = Self::within(self.all[index].raw)?;
+        Some((fields.peek(inner)?, (fields.all.len() == 1).then_some(index)))
     }
 }
 
-pub(super) fn is_filled(json: &str) -> bool {
-    !matches!(json, "null" | r#""""#)
-}
-
-/// A string's content, or any other value as it is written.
-pub(super) fn text_of(json: &str) -> Result<String, RowError> {
-    match json.starts_with('"') {
-        true => Ok(serde_json::from_str(json)?),
-        false => Ok(json.to_owned()),
+impl<'a> Field<'a> {
+    fn new(name: Cow<'a, str>, raw: Raw<'a>) -> Self {
+        Self {
+            name,
+            raw,
+            is_used: false,
+        }
     }
 }
 
-/// The text of a field that names a key, an entity or a region.
-pub(super) fn name_in(name: &str, json: &str) -> Result<String, RowError> {
-    if json.starts_with(|first: char| matches!(first, '"' | '-' | '0'..='9')) {
-        return text_of(json);
-    }
-    let (name, json) = (name.to_owned(), json.to_owned());
-    Err(RowError::NotAName { name, json })
-}
-
-/// The fields of an object, each with the text of its value.
-fn fields_of(json: &str) -> Result<BTreeMap<String, &str>, RowError> {
+/// The fields of an object, in the order of their names.
+fn fields_of(json: &str) -> Result<Vec<Field<'_>>, RowError> {
     let mut rest = json.strip_prefix('{').ok_or(RowError::NotAnObject)?;
     serde_json::from_str::<IgnoredAny>(json)?;
-    let mut fields = BTreeMap::new();
+    let mut fields = Vec::new();
     while !rest.trim_start().starts_with('}') {
-        let (name, _) = take_value::<String>(&mut rest)?;
-        let (IgnoredAny, text) = take_value(&mut rest)?;
-        if fields.insert(name.clone(), text).is_some() {
-            return Err(RowError::Repeated(name));
-        }
+        let name = take_value(&mut rest)?.text()?;
+        fields.push(Field::new(name, take_value(&mut rest)?));
     }
-    Ok(fields)
+    let fields = sorted(fields);
+    match fields.windows(2).find(|pair| pair[0].name == pair[1].name) {
+        Some(pair) => Err(RowError::Repeated(pair[0].name.to_string())),
+        None => Ok(fields),
+    }
+}
+
+fn sorted(mut fields: Vec<Field<'_>>) -> Vec<Field<'_>> {
+    fields.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    fields
 }
 
 /// Takes the next name or value from the inside of a valid object.
-fn take_value<'a, T: DeserializeOwned>(rest: &mut &'a str) -> Result<(T, &'a str), RowError> {
+fn take_value<'a>(rest: &mut &'a str) -> Result<Raw<'a>, RowError> {
     let json = rest.trim_start().trim_start_matches([',', ':']).trim_start();
     let mut values = serde_json::Deserializer::from_str(json).into_iter();
-    let value = values.next().ok_or(RowError::NotAnObject)??;
+    let IgnoredAny = values.next().ok_or(RowError::NotAnObject)??;
     let (text, after) = json.split_at(values.byte_offset());
     *rest = after;
-    Ok((value, text))
+    Ok(Raw::Json(text))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
@@ -212,8 +305,42 @@ mod tests {
                 .iter()
                 .map(|(name, value)| format!("{gap}{name:?}{gap}:{gap}{value}{gap}"));
             let json = format!("{{{}}}", Vec::from_iter(written).join(","));
-            assert_eq!(fields_of(&json).unwrap(), expected, "{json}");
+            let found = Vec::from_iter(fields_of(&json).unwrap().into_iter().map(|it| (it.name, it.raw)));
+            let expected = expected
+                .iter()
+                .map(|(name, value)| (Cow::from(name), Raw::Json(value)));
+            assert_eq!(found, Vec::from_iter(expected), "{json}");
             assert!(fields_of(&json[..json.len() - 1]).is_err(), "{json}");
         }
+    }
+
+    #[test]
+    fn a_cell_reads_like_the_same_string_in_json() {
+        for cell in ["", "null", "\"\"", "\"a\"", r#"{"b": 1}"#, "a\\n", "é\n", "true"] {
+            let cells = Content::Cells(vec![("a", cell)]);
+            let json = cells.json();
+            for content in [cells, Content::Json(&json)] {
+                let mut fields = Fields::of(&content, &[]).unwrap();
+                assert_eq!(fields.peek("a.b"), None, "{json}");
+                let raw = fields.require("a").unwrap();
+                assert_eq!(raw.name_in("a").unwrap(), cell);
+                assert!(raw.is_string() && raw.is_filled() != cell.is_empty(), "{json}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_exact_name_precedes_the_only_one_in_another_case() {
+        for other in ["other", "É"] {
+            let cells = vec![("Key", "1"), ("key", "2"), ("TTL", "3"), (other, "4")];
+            let fields = Fields::of(&Content::Cells(cells), &[]).unwrap();
+            let found =
+                ["Key", "key", "KEY", "ttl", "value", &other.to_lowercase()].map(|name| fields.peek(name));
+            let expected = [Some("1"), Some("2"), None, Some("3"), None, Some("4")];
+            assert_eq!(found, expected.map(|cell| cell.map(Raw::Cell)));
+        }
+        assert!(
+            matches!(fields_of(r#"{"a":1,"b":2,"\u0061":3}"#), Err(RowError::Repeated(name)) if name == "a")
+        );
     }
 }

@@ -2,29 +2,32 @@
 //!
 //! Every field of a row is stored, honoured or listed as dropped.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
-use bytes::Bytes;
 use client::Expiry;
 use ml::table::{Input, Object, Objects, Options, Reporter, excerpt};
 
 use super::VerbError;
 use super::import_dumps as dumps;
-use super::import_fields::{Fields, RowError, is_filled, name_in, text_of};
+use super::import_fields::{Fields, Raw, RowError};
 use super::input::Octets;
 use crate::cli::ImportArgs;
 
 const DROPPED_NAMES_MAX: usize = 100;
 
+/// A key or a value, which stays in the reader's buffer unless it had to be changed.
+pub(super) type Piece<'r> = Cow<'r, [u8]>;
+
 /// The writes of one row.
-pub(super) struct Record {
+pub(super) struct Record<'r> {
     pub(super) line: u64,
     pub(super) entity: Option<String>,
     pub(super) region: Option<String>,
     /// `None` if the row is a whole entity, with a key for each column.
-    pub(super) key: Option<Bytes>,
-    pub(super) pairs: Vec<(Bytes, Bytes)>,
+    pub(super) key: Option<Piece<'r>>,
+    pub(super) pairs: Vec<(Piece<'r>, Piece<'r>)>,
     /// The key had a lease when it was exported.
     pub(super) is_leased: bool,
     pub(super) expiry: Expiry,
@@ -98,7 +101,7 @@ impl<'a> Records<'a> {
         Ok(Self { objects, reader })
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Record>, VerbError> {
+    pub(super) fn next(&mut self) -> Result<Option<Record<'_>>, VerbError> {
         let args = self.reader.args;
         let object = self
             .objects
@@ -110,11 +113,11 @@ impl<'a> Records<'a> {
                 format!("no row has the field {}", excerpt(name)),
             ));
         }
-        let read = |object: Object<'_>| {
-            let record = self.reader.read(&object);
-            record.map_err(|error| in_line(args, object.line, &error))
-        };
-        object.map(read).transpose()
+        let Some(object) = object else { return Ok(None) };
+        let record = self.reader.read(&object);
+        record
+            .map(Some)
+            .map_err(|error| in_line(args, object.line, &error))
     }
 
     /// What to tell the user about the rows so far.
@@ -142,9 +145,9 @@ impl<'a> Records<'a> {
 }
 
 impl RowReader<'_> {
-    fn read(&mut self, object: &Object<'_>) -> Result<Record, RowError> {
+    fn read<'r>(&mut self, object: &Object<'r>) -> Result<Record<'r>, RowError> {
         let args = self.args;
-        let mut fields = Fields::parse(&object.json, &args.ignore_field)?;
+        let mut fields = Fields::of(&object.content, &args.ignore_field)?;
         self.unseen.retain(|name| fields.peek(name).is_none());
         let mut record = Record {
             line: object.line,
@@ -164,10 +167,9 @@ impl RowReader<'_> {
             .has_columns
             .get_or_insert_with(|| args.entity_field.is_some() && !is_pair)
         {
-            for (name, json) in fields.unused().filter(|(_, json)| *json != "null") {
-                record
-                    .pairs
-                    .push((self.prefixed(name.as_bytes())?, text_of(json)?.into()));
+            for (name, raw) in fields.unused().filter(|(_, raw)| !raw.is_null()) {
+                let key = self.prefixed(Cow::Owned(name.into()))?;
+                record.pairs.push((key, piece(raw.text()?)));
             }
             self.note_stored(&fields);
             return Ok(record);
@@ -192,20 +194,23 @@ impl RowReader<'_> {
         let name = match (&self.args.entity_field, fields.peek("entity")) {
             (Some(field), _) => {
                 let collection = self.args.collection.as_ref().map(|name| format!("{name}/"));
-                let name = collection.unwrap_or_default() + &name_in(field, fields.require(field)?)?;
+                let name = collection.unwrap_or_default() + &fields.require(field)?.name_in(field)?;
                 if !name.contains('/') {
                     return Err(RowError::NoCollection(name));
                 }
                 Some(name)
             }
-            (None, Some(json)) if has_default_fields(self.args) => {
-                if !is_filled(json) && self.target.is_none() {
+            (None, Some(raw)) if has_default_fields(self.args) => {
+                if !raw.is_filled() && self.target.is_none() {
                     self.remark(Remark::EmptyEntity, line);
                 }
                 let filled = fields.take_filled("entity");
-                filled.map(|json| name_in("entity", json)).transpose()?
+                filled
+                    .map(|raw| raw.name_in("entity"))
+                    .transpose()?
+                    .map(Cow::into_owned)
             }
-            (None, Some(json)) if is_filled(json) => {
+            (None, Some(raw)) if raw.is_filled() => {
                 self.remark(Remark::IgnoredEntity, line);
                 None
             }
@@ -225,40 +230,44 @@ impl RowReader<'_> {
             }
             return Ok(None);
         };
-        let filled = fields.peek(name).filter(|json| is_filled(json));
-        filled.map(|json| name_in(name, json)).transpose()
+        let filled = fields.peek(name).filter(|raw| raw.is_filled());
+        filled
+            .map(|raw| raw.name_in(name).map(Cow::into_owned))
+            .transpose()
     }
 
-    fn take_key(&self, fields: &mut Fields<'_>, is_in_entity: bool) -> Result<Bytes, RowError> {
+    fn take_key<'r>(&self, fields: &mut Fields<'r>, is_in_entity: bool) -> Result<Piece<'r>, RowError> {
         let has_entity_key =
-            has_default_fields(self.args) && fields.peek("entity_key").is_some_and(is_filled);
+            has_default_fields(self.args) && fields.peek("entity_key").is_some_and(Raw::is_filled);
         let name = match has_entity_key {
             true if is_in_entity => "entity_key",
-            true if !fields.peek("key").is_some_and(is_filled) => {
+            true if !fields.peek("key").is_some_and(Raw::is_filled) => {
                 return Err(RowError::Missing("entity".to_owned()));
             }
             _ => key_field(self.args),
         };
-        let json = fields.require(name)?;
-        match self.hex_in(json)? {
-            Some(key) => self.prefixed(&key),
-            None => self.prefixed(name_in(name, json)?.as_bytes()),
+        let raw = fields.require(name)?;
+        match self.hex_in(raw)? {
+            Some(key) => self.prefixed(key),
+            None => self.prefixed(piece(raw.name_in(name)?)),
         }
     }
 
-    fn take_value(&mut self, fields: &mut Fields<'_>, object: &Object<'_>) -> Result<Bytes, RowError> {
+    fn take_value<'r>(
+        &mut self,
+        fields: &mut Fields<'r>,
+        object: &Object<'r>,
+    ) -> Result<Piece<'r>, RowError> {
         let Some(name) = value_field(self.args) else {
-            return Ok(object.json.to_string().into());
+            return Ok(piece(object.content.json()));
         };
         let is_consuls = name.eq_ignore_ascii_case("value") && fields.has(name) && dumps::is_consuls(fields)?;
         let value = if is_consuls {
             self.remark(Remark::Consul, object.line);
             dumps::take_consuls_value(fields)?
         } else {
-            let json = fields.require(name)?;
-            let value = self
-                .hex_in(json)?
-                .map_or_else(|| text_of(json).map(Bytes::from), Ok)?;
+            let raw = fields.require(name)?;
+            let value = self.hex_in(raw)?.map_or_else(|| raw.text().map(piece), Ok)?;
             dumps::decoded(fields, value)?
         };
         match *self.is_consuls.get_or_insert(is_consuls) == is_consuls {
@@ -268,17 +277,20 @@ impl RowReader<'_> {
     }
 
     /// The bytes of an export's `{"hex": ..}`. In an application's own rows, that is an object like any other.
-    fn hex_in(&self, json: &str) -> Result<Option<Bytes>, RowError> {
+    fn hex_in(&self, raw: Raw<'_>) -> Result<Option<Piece<'static>>, RowError> {
         let is_hex =
-            has_default_fields(self.args) && Fields::parse(json, &[]).is_ok_and(|it| it.names().eq(["hex"]));
-        let octets = is_hex.then(|| serde_json::from_str::<Octets>(json));
-        Ok(octets.transpose()?.map(Bytes::from))
+            || has_default_fields(self.args) && Fields::within(raw).is_some_and(|it| it.names().eq(["hex"]));
+        match raw.object() {
+            Some(json) if is_hex() => Ok(Some(Cow::Owned(serde_json::from_str::<Octets>(json)?.0.into()))),
+            _ => Ok(None),
+        }
     }
 
-    fn prefixed(&self, key: &[u8]) -> Result<Bytes, RowError> {
-        match key {
-            [] => Err(RowError::EmptyKey),
-            _ => Ok([self.args.prefix.as_bytes(), key].concat().into()),
+    fn prefixed<'r>(&self, key: Piece<'r>) -> Result<Piece<'r>, RowError> {
+        match self.args.prefix.as_bytes() {
+            _ if key.is_empty() => Err(RowError::EmptyKey),
+            [] => Ok(key),
+            prefix => Ok([prefix, &key].concat().into()),
         }
     }
 
@@ -291,7 +303,7 @@ impl RowReader<'_> {
         };
         for (name, _) in fields
             .unused()
-            .filter(|(name, json)| is_filled(json) && !is_region(name))
+            .filter(|(name, raw)| raw.is_filled() && !is_region(name))
         {
             if dumps::suggests_expiry(name) {
                 return Err(RowError::MaybeExpiry(name.to_owned()));
@@ -305,7 +317,7 @@ impl RowReader<'_> {
 
     fn note_stored(&mut self, fields: &Fields<'_>) {
         if self.stored_expiry.is_none() && self.args.expiry_field.is_none() {
-            let mut filled = fields.unused().filter(|(_, json)| is_filled(json));
+            let mut filled = fields.unused().filter(|(_, raw)| raw.is_filled());
             let found = filled.find(|(name, _)| dumps::suggests_expiry(name));
             self.stored_expiry = found.map(|(name, _)| excerpt(name));
         }
@@ -324,6 +336,13 @@ fn unreadable(args: &ImportArgs, reason: impl ToString) -> VerbError {
     VerbError::Document {
         path: args.file.clone(),
         reason: reason.to_string(),
+    }
+}
+
+fn piece(text: Cow<'_, str>) -> Piece<'_> {
+    match text {
+        Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+        Cow::Owned(text) => Cow::Owned(text.into_bytes()),
     }
 }
 

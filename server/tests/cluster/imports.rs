@@ -1,11 +1,15 @@
 //! `kv import` stores what its file says, or refuses the file before the first write.
 
+use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use client::entity::NewEntity;
+use client::{Expiry, KeyRange};
 use serde_json::json;
 
-use super::collections::two_regions;
+use super::collections::{create, two_regions};
 use super::command_line::Shell;
+use super::harness::Cluster;
 use super::restores::one_host;
 
 fn import(flags: &str, rows: &str) -> String {
@@ -251,4 +255,168 @@ async fn a_table_becomes_entities_in_their_regions() {
         keys,
         "cart\t3\nhome\tb\nname\tAnn\nhome\tA\nname\tBob\ntags\t[1.50]\ndeleted\n"
     );
+}
+
+/// How many transactions have written the keys of a prefix in one shard.
+async fn revisions(cluster: &Cluster, prefix: &'static str) -> usize {
+    let scan = cluster.client().await.scan(KeyRange::prefix(prefix), usize::MAX);
+    let pairs = scan.collect().await.unwrap();
+    BTreeSet::from_iter(pairs.iter().map(|pair| pair.mod_revision)).len()
+}
+
+/// Defines `rows`, which prints the lines of an export without their syntax.
+const ROWS: &str = r#"rows() { g kv export "$@" | sed -E 's/"[a-z_]+"://g; s/[{}"]//g'; }"#;
+
+#[tokio::test]
+async fn keys_and_entities_are_written_in_batches_unless_the_cluster_refuses_them() {
+    for (actions_max, keys, entities) in [(128, 3, 3), (4, 300, 100)] {
+        let limit = format!("limits.transaction_actions_max={actions_max}");
+        let cluster = Cluster::start_with(1, 1, &[&limit]).await;
+        let sh = Shell::new(&cluster.addresses());
+        create(&cluster.admin()).await;
+        let said = sh.run(&format!(
+            "{ROWS}; seq -f k%03g,v 300 >keys; {{ echo key,value; shuf keys; }} | g kv import; rows | cmp - keys"
+        ));
+        assert_eq!(said, "imported 300 rows\n");
+        assert_eq!(revisions(&cluster, "k").await, keys);
+        // The second import finds the entities, and the third only some.
+        for (value, count) in [("new", 100), ("old", 100), ("mixed", 150)] {
+            let said = sh.run(&format!(
+                "{ROWS}; seq -f users/%03g,name,{value} {count} >users
+                 {{ echo entity,key,value; shuf users; }} | g kv import; rows --prefix users/ | cmp - users"
+            ));
+            assert_eq!(said, format!("imported {count} rows\n"));
+            if count == 100 {
+                assert_eq!(revisions(&cluster, "users/where/").await, entities);
+            }
+        }
+        sh.run("g collection check users");
+    }
+}
+
+#[tokio::test]
+async fn the_last_row_wins_within_a_window_and_across_windows() {
+    let cluster = Cluster::start(1, 2).await;
+    let sh = Shell::new(&cluster.addresses());
+    create(&cluster.admin()).await;
+    // Each value of `fill` is as large as a value may be, and four of them end a window.
+    let result = sh.json(
+        r#"row() { printf '{"entity": "%s", "key": "%s", "value": "%s", "ttl": %s}\n' "$@"; }
+           both() { row '' "$@"; row users/a "$@"; }
+           fill() { for key in "$@"; do both $key "$(printf %01048576d 0)" -1; done; }
+           { both near 1 3600; both far 1 -1; both near 2 -1; fill a b z; both far 2 -1; both far 3 3600; } >rows
+           g kv import rows --json"#,
+    );
+    assert!(result["imported"] == 16 && result["replaced"] == 6, "{result}");
+    for entity in ["", "--entity users/a"] {
+        for (key, value, expires) in [("near", "2", false), ("far", "3", true)] {
+            let found = sh.run(&format!("g kv get {entity} {key} --raw"));
+            let line = sh.run(&format!("g kv export {entity} --prefix {key}"));
+            assert_eq!(
+                (&found[..], line.contains("expires_at_ms")),
+                (value, expires),
+                "{line}"
+            );
+        }
+        let sizes = format!("for key in a b z; do g kv get {entity} $key --raw; done | wc -c");
+        assert_eq!(sh.run(&sizes).trim(), (3 << 20).to_string());
+    }
+}
+
+#[tokio::test]
+async fn the_first_refused_row_is_named_and_those_before_it_are_written() {
+    let cluster = Cluster::start(1, 2).await;
+    let sh = Shell::new(&cluster.addresses());
+    create(&cluster.admin()).await;
+    // Keys descend, so the later of the two long keys is met first.
+    for (header, row, prefix) in [
+        ("key,value", "k%04g,v", "k"),
+        ("entity,key,value", "users/%04g,k,v", "users/"),
+    ] {
+        let said = sh.run(&format!(
+            r#"{ROWS}; {{ echo {header}; seq -f {row} 1000 -1 1; }} | sed -E "401s/,v/$(printf %05000d 0),v/; 901s/,v/$(printf %05000d 0),v/" >all
+               if g kv import all 2>said; then exit 1; fi
+               rows --prefix {prefix} >found; tail -n 399 found | cmp - <(sed -n 2,400p all | tac)
+               grep -F "imported $(wc -l <found) rows before the error" said"#
+        ));
+        assert!(said.contains("(line 401): too large"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn an_entity_may_be_wider_than_a_transaction_or_return_after_its_deletion() {
+    let cluster = two_regions().await;
+    let sh = Shell::new(&cluster.addresses());
+    let said = sh.run(
+        r#"for id in gone stays; do g kv put --entity users/$id old 1; g collection move users/$id a; done >&2
+           g collection destroy users/gone >&2
+           { echo id,home,$(seq -s, -f c%g 300); for id in gone stays new; do echo $id,b,$(seq -s, 300); done
+             echo near,a,$(seq -s, 300); } | g kv import --collection users --entity-field id --region-field home"#,
+    );
+    assert_eq!(said, "imported 4 rows\n");
+    for (id, region, keys) in [
+        ("gone", "b", 301),
+        ("stays", "b", 302),
+        ("new", "b", 301),
+        ("near", "a", 301),
+    ] {
+        let found = sh.json(&format!("g collection explain users/{id} --json"));
+        assert_eq!(found["region"], json!(region), "{id}");
+        let lines = sh.run(&format!("g kv export --entity users/{id}"));
+        assert_eq!(lines.lines().count(), keys, "{id}");
+    }
+    sh.run("g collection check users");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entities_that_two_callers_create_in_two_regions_exist_once() {
+    let cluster = two_regions().await;
+    let (client, sh) = (cluster.client().await, Shell::new(&cluster.addresses()));
+    for round in 0..5 {
+        let entities = Vec::from_iter((0..20).map(|id| {
+            NewEntity {
+                entity: client
+                    .entity("users", &format!("{round}-{id}"))
+                    .unwrap()
+                    .passive(),
+                pairs: vec![("k".into(), "v".into(), Expiry::Never)],
+            }
+        }));
+        let (in_a, in_b) = tokio::join!(
+            client.create_entities(&entities, Some("a")),
+            client.create_entities(&entities, Some("b"))
+        );
+        for ((new, in_a), in_b) in entities.iter().zip(in_a.unwrap()).zip(in_b.unwrap()) {
+            let region = new.entity.locate().await.unwrap().unwrap().region;
+            assert_eq!((in_a, in_b), (region == "a", region == "b"));
+        }
+    }
+    assert_eq!(
+        sh.run("g collection check users >&2; g kv export")
+            .lines()
+            .count(),
+        100
+    );
+}
+
+#[tokio::test]
+async fn a_lack_of_memory_is_met_with_single_writes_before_it_ends_the_import() {
+    let mut cluster = Cluster::processes(1);
+    cluster.launch().await;
+    let (sh, host) = (Shell::new(&cluster.addresses()), &mut cluster.hosts[0]);
+    host.kill();
+    host.settings.push("limits.memory_bytes_max=12MiB".to_owned());
+    host.start("");
+    let said = sh.run(
+        "retry g kv count; until { g admin alarms || true; } | grep NOMEMORY >&2; do sleep 0.1; done
+         { echo key,value; seq -f %g,v 2000; } >rows
+         if g kv import rows --deadline-ms 3000 2>&1; then exit 1; fi",
+    );
+    for part in [
+        "continuing key by key",
+        "(line 2)",
+        "imported 0 rows before the error",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
 }

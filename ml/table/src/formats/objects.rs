@@ -1,4 +1,4 @@
-//! Tables with any columns, read as one JSON object for each row.
+//! Tables with any columns, read as one object for each row.
 //!
 //! These rows are an application's data, so less is guessed than for logs: there are no comments, a space separates
 //! nothing and is not trimmed, and an incomplete last row is an error.
@@ -25,6 +25,10 @@ pub struct Objects {
     /// `None` for JSON.
     header: Option<Header>,
     array: Option<Array>,
+    /// The current row of CSV.
+    record: Record,
+    /// The current element of an array.
+    element: String,
     /// The current line is data that has not been returned.
     is_pending: bool,
 }
@@ -33,8 +37,30 @@ pub struct Objects {
 pub struct Object<'a> {
     /// Its first line, from 1.
     pub line: u64,
-    /// A line of JSON Lines as it is, not yet validated, or a row of CSV as an object of strings.
-    pub json: Cow<'a, str>,
+    /// Its fields.
+    pub content: Content<'a>,
+}
+
+/// The fields of a row, as its format has them.
+pub enum Content<'a> {
+    /// The text of an object, not yet validated.
+    Json(&'a str),
+    /// The name and the value of each named column of CSV. The names are distinct.
+    Cells(Vec<(&'a str, &'a str)>),
+}
+
+impl<'a> Content<'a> {
+    /// JSON as it is, or a row of CSV as an object of strings.
+    pub fn json(&self) -> Cow<'a, str> {
+        match self {
+            Self::Json(json) => Cow::Borrowed(json),
+            Self::Cells(cells) => {
+                let field =
+                    |&(name, value): &(&str, &str)| format!("{}:{}", Value::from(name), Value::from(value));
+                format!("{{{}}}", Vec::from_iter(cells.iter().map(field)).join(",")).into()
+            }
+        }
+    }
 }
 
 struct Header {
@@ -56,6 +82,8 @@ impl Objects {
             context: input.context,
             header: None,
             array: None,
+            record: Record::default(),
+            element: String::new(),
             is_pending: false,
         };
         if objects.lines.advance_to_content()? {
@@ -76,32 +104,30 @@ impl Objects {
             let Some((line, text)) = array.next(&mut self.lines, JSON_LINE_BYTES_MAX)? else {
                 return Ok(None);
             };
-            let json = utf8(&text).map_err(|problem| problem.at(line))?.to_owned().into();
-            return Ok(Some(Object { line, json }));
+            utf8(&text)
+                .map_err(|problem| problem.at(line))?
+                .clone_into(&mut self.element);
+            let content = Content::Json(&self.element);
+            return Ok(Some(Object { line, content }));
         }
         while std::mem::take(&mut self.is_pending) || self.lines.advance_to_content()? {
             let line = self.lines.number;
             let Some(header) = &self.header else {
                 let json = utf8(self.lines.text.trim_ascii()).map_err(|problem| problem.at(line))?;
-                return Ok(Some(Object {
-                    line,
-                    json: json.into(),
-                }));
+                let content = Content::Json(json);
+                return Ok(Some(Object { line, content }));
             };
-            let mut record = Record::default();
-            record
+            self.record.clear();
+            self.record
                 .read(&mut self.lines, header.dialect)
                 .map_err(|problem| problem.at(line))?;
-            if record == header.record {
+            if self.record == header.record {
                 self.context.tally(line, "skipped a repeated header", "");
-            } else if record.filled() > 0 {
-                let json = header
-                    .object(&record, line, &self.context)
+            } else if self.record.filled() > 0 {
+                let content = header
+                    .cells(&self.record, line, &self.context)
                     .map_err(|problem| problem.at(line))?;
-                return Ok(Some(Object {
-                    line,
-                    json: json.into(),
-                }));
+                return Ok(Some(Object { line, content }));
             }
         }
         self.context.finish();
@@ -177,7 +203,7 @@ impl Header {
         Ok(self)
     }
 
-    fn object(&self, record: &Record, line: u64, context: &Context) -> Result<String, Problem> {
+    fn cells<'a>(&'a self, record: &'a Record, line: u64, context: &Context) -> Result<Content<'a>, Problem> {
         if self.record.is_padded() && record.is_padded() {
             return Err(Problem::Padded);
         }
@@ -185,15 +211,15 @@ impl Header {
         if found < expected || record.filled() > expected {
             return Err(Problem::Width { found, expected });
         }
-        let mut fields = Vec::new();
+        let mut cells = Vec::with_capacity(self.names.len());
         for (column, name) in self.names.iter().enumerate() {
             match (name.as_str(), utf8(record.value(column))?) {
                 ("", "") => {}
                 ("", value) => context.tally(line, "skipped a value whose column has no name", value),
-                (name, value) => fields.push(format!("{}:{}", Value::from(name), Value::from(value))),
+                cell => cells.push(cell),
             }
         }
-        Ok(format!("{{{}}}", fields.join(",")))
+        Ok(Content::Cells(cells))
     }
 }
 
@@ -222,7 +248,7 @@ mod tests {
         let mut objects = Objects::open(Input::copy(text, "rows")?, &["id"])?;
         let mut rows = Vec::new();
         while let Some(object) = objects.next_object()? {
-            rows.push(serde_json::from_str(&object.json).unwrap());
+            rows.push(serde_json::from_str(&object.content.json()).unwrap());
         }
         Ok(rows)
     }

@@ -126,3 +126,21 @@ async fn grants_follow_an_entity_that_the_hosts_move() {
     entity("amy").put("k", "still").await.unwrap();
     while amys.next().await.unwrap().changes.is_empty() {}
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_needs_write_access_to_its_rows_alone() {
+    let secure = Secure::describe(1).start().await;
+    secure.until_ok("collection create users").await;
+    secure.add_user("ann", &["write a", "write c", "write users/a", "write users/c"]);
+    for (header, row, exported) in [("key,value", "ID,v", 2), ("entity,key,value", "users/ID,k,v", 4)] {
+        let write = |ids: &[&str]| {
+            let rows = Vec::from_iter(ids.iter().map(|id| row.replace("ID", id))).join("\n");
+            std::fs::write(secure.certs.0.join("rows"), format!("{header}\n{rows}\n")).unwrap();
+        };
+        write(&["c", "a", "b"]);
+        secure.fails("--login ann kv import rows", "(line 4)");
+        assert_eq!(secure.ok("kv export").lines().count(), exported);
+        write(&["c", "a"]);
+        assert_eq!(secure.ok("--login ann kv import rows"), "imported 2 rows\n");
+    }
+}
