@@ -11,6 +11,7 @@ use client::proto::{Alarm, ExplainReply, HostStatus, RecentEvent, RulesReply, Sh
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Value, json};
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
 use crate::heat::STEPS_S;
 use crate::state::State;
@@ -311,11 +312,13 @@ fn rounded(rate: f32) -> f64 {
     (f64::from(rate) * 100.0).round() / 100.0
 }
 
-/// Whether a character shows. Within a text, Rust's debug form escapes those that do not, and leaves combining marks.
+/// Whether a character shows. Rust's debug form escapes those that do not, and also combining marks.
 fn is_visible(symbol: char) -> bool {
     match symbol.is_ascii() {
         true => symbol.is_ascii_graphic() && symbol != '\\',
-        false => format!("a{symbol}").escape_debug().count() == 2,
+        false => {
+            symbol.escape_debug().len() == 1 || symbol.general_category_group() == GeneralCategoryGroup::Mark
+        }
     }
 }
 
