@@ -272,3 +272,23 @@ func TestLogins(t *testing.T) {
 	// The system's CAs do not know the host.
 	fails(t, put(WithToken(token)), ErrUnauthenticated)
 }
+
+func TestAResumedFollowIsSynced(t *testing.T) {
+	defer failOnPanic(t)
+	patient, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	resume := ""
+	for _, wanted := range []int{1, 0} {
+		resets := 0
+		for batch, err := range db.Follow(patient, "resumed/", resume) {
+			check(err)
+			if batch.Reset {
+				resets++
+			}
+			if resume = batch.Resume; batch.Synced {
+				break
+			}
+		}
+		equal(t, resets, wanted)
+	}
+}

@@ -81,7 +81,7 @@ func (t *transport) batches(ctx context.Context, method string, request streamRe
 		if err := t.require(ctx, "streams"); err != nil {
 			return err
 		}
-		for w := (watch{request: request}); ; sleep(ctx, reconnectPause) {
+		for w := (watch{request: request, hasCopy: request.FromStart && request.ResumeToken != ""}); ; sleep(ctx, reconnectPause) {
 			var s *stream
 			err := t.retry(ctx, policy{}, func(a attempt) (err error) {
 				s, err = t.open(ctx, a, method, w.request)
@@ -105,6 +105,7 @@ func (t *transport) batches(ctx context.Context, method string, request streamRe
 // watch is what outlasts a connection.
 type watch struct {
 	request   streamRequest // with the token after the last whole batch
+	hasCopy   bool          // the consumer of a resumed Follow has one, and has yet to get Synced
 	copying   bool
 	lacking   []Gap
 	yieldedAt time.Time
@@ -121,6 +122,7 @@ func (w *watch) deliver(ctx context.Context, s *stream, yield func(Batch) bool) 
 		if s.response.Fragment {
 			continue
 		}
+		batch.Synced, w.hasCopy = batch.Synced || w.hasCopy && !batch.Reset, false
 		w.copying = !batch.Synced && (w.copying || batch.Reset && w.request.FromStart)
 		if !w.copying {
 			batch.Resume = cmp.Or(s.response.ResumeToken, w.request.ResumeToken)

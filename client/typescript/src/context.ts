@@ -6,6 +6,8 @@
 /** Timers and sockets that a function opens keep this alive, so it must not refer to the transaction. */
 export interface Running {
   isOpen: boolean;
+  /** The names of the locks whose functions it is within. A name is emptied when its function ends. */
+  locks?: { name: string }[];
 }
 
 export interface Context {

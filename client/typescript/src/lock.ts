@@ -87,7 +87,12 @@ export async function withLock<T>(
   transport.refuseInFunction("a lock");
   const { signal } = options;
   const ttlMs = duration("ttlMs", options.ttlMs ?? TTL_MS, 1_000, TTL_MAX_MS);
-  const { held, until } = await acquire(transport, encode(name), ttlMs, options);
+  const { context } = transport.settings;
+  const [own, outer] = [{ name: encode(name) }, context.getStore()?.locks ?? []];
+  if ((options.waitMs ?? Infinity) === Infinity && outer.some((lock) => lock.name === own.name)) {
+    throw new GodwitError("USAGE", "the lock would wait for itself: it is not reentrant");
+  }
+  const { held, until } = await acquire(transport, own.name, ttlMs, options);
   const lock = new Lock(held, signal);
   const stop = new AbortController();
   let outcome: { value: T } | { error: unknown };
@@ -97,10 +102,11 @@ export async function withLock<T>(
     const heldUntil = isFresh ? until : await renew(transport, lock, ttlMs, signal);
     lock.extend(heldUntil);
     void keep(transport, lock, ttlMs, heldUntil, stop.signal);
-    outcome = { value: await body(lock) };
+    outcome = { value: await context.run({ isOpen: false, locks: [...outer, own] }, () => body(lock)) };
   } catch (error) {
     outcome = { error };
   }
+  own.name = "";
   stop.abort();
   let loss = lock.loss();
   lock.end("has been released");

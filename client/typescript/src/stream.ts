@@ -58,6 +58,8 @@ export async function* batches<M extends keyof wire.Streams, C extends Change>(
   if (resume === "") throw invalid("resume is empty: pass undefined to begin without a token");
   await transport.require("streams", options);
   let [isCopying, yieldedAt, gaps] = [false, -Infinity, "[]"];
+  // The consumer of a resumed `follow` has a whole copy.
+  let hasCopy = request.fromStart === true && resume !== undefined;
   for (let failed: number | undefined; ; await sleep(RECONNECT_PAUSE_MS, signal)) {
     const body = JSON.stringify({ ...request, resumeToken: resume });
     const open = async (attempt: Attempt) => {
@@ -73,6 +75,7 @@ export async function* batches<M extends keyof wire.Streams, C extends Change>(
         reset ||= message.reset;
         synced ||= message.synced;
         if (message.fragment) continue;
+        [synced, hasCopy] = [synced || (hasCopy && !reset), false];
         isCopying = !synced && (isCopying || (reset && request.fromStart === true));
         resume = isCopying ? undefined : message.resumeToken || resume;
         const lacking = (message.lacking ?? []).map(decodeGap);

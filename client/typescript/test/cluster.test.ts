@@ -184,6 +184,21 @@ test("a refusal or another call's failure that follows from a stale read is retr
   }
 });
 
+test("a lock does not wait for itself, and a resumed follow says that it is synced", async () => {
+  const signal = AbortSignal.timeout(timeoutMs);
+  const nested = db.lock("nested", () => db.lock("inner", () => db.lock("nested", () => {}, { signal })));
+  await assert.rejects(nested, { reason: "USAGE" });
+  let resume: string | undefined;
+  for (const resets of [1, 0]) {
+    const seen: Batch[] = [];
+    for await (const batch of db.follow("resumed/", { resume, signal })) {
+      if (seen.push(batch) && batch.synced) break;
+    }
+    resume = seen.at(-1)!.resume;
+    assert.equal(seen.filter(({ reset }) => reset).length, resets);
+  }
+});
+
 test("a misused transaction commits nothing", async () => {
   const usage = { reason: "USAGE" };
   const leaked = await db.transact((tx) => tx);
