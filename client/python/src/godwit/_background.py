@@ -11,12 +11,14 @@ import os
 import queue
 import sys
 import threading
-from collections.abc import Awaitable, Callable
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager, ContextDecorator
 from typing import Any, Generic, Self, TypeVar
 
 from ._block import CLEANUP_WAIT_MAX_S, AsyncBlock, Cleanup, Guarded, entering_thread, exit_method
 from ._green import refuse_green_threads
+from ._relay import RELAY_NAME, Outcome, Relays
 
 T = TypeVar("T")
 
@@ -25,11 +27,18 @@ THREAD_NAME = "godwit-event-loop"
 _starting = threading.RLock()
 
 
+def call(operation: Coroutine[Any, Any, T]) -> T:
+    """Like `run`, for an operation that waits only in `Transport.retry`."""
+    _, relays = _threads()
+    outcome = relays.begin(operation) if relays else None
+    return run(_rest_of(operation)) if outcome is None else _unwrap(outcome)
+
+
 def run(operation: Awaitable[T], timeout: float | None = None) -> T:
     """Waits for `operation`, and cancels it if the wait is interrupted."""
     started: list[asyncio.Task[T]] = []
     # Through the module, since gevent replaces the class.
-    done: queue.SimpleQueue[tuple[T] | BaseException] = queue.SimpleQueue()
+    done: queue.SimpleQueue[Outcome[T]] = queue.SimpleQueue()
 
     async def bounded() -> T:
         async with asyncio.timeout(timeout):
@@ -48,16 +57,14 @@ def run(operation: Awaitable[T], timeout: float | None = None) -> T:
             done.put(error)
         del task  # The error's traceback keeps this frame.
 
-    loop = _loop()
+    loop, _ = _threads()
     try:
         loop.call_soon_threadsafe(start)
         outcome = done.get()
     except BaseException:
         loop.call_soon_threadsafe(lambda: started and started[0].cancel())
         raise
-    if isinstance(outcome, BaseException):
-        raise outcome
-    return outcome[0]
+    return _unwrap(outcome)
 
 
 class Block(Guarded, ContextDecorator, Generic[T]):
@@ -74,7 +81,7 @@ class Block(Guarded, ContextDecorator, Generic[T]):
 
     def __enter__(self) -> T:
         context = self._context
-        self._arm(_loop(), lambda: Cleanup(_leave(context, GeneratorExit())))
+        self._arm(_threads()[0], lambda: Cleanup(_leave(context, GeneratorExit())))
         try:
             return self._wrap(run(_enter(context, threading.current_thread())))
         except BaseException as error:
@@ -83,8 +90,8 @@ class Block(Guarded, ContextDecorator, Generic[T]):
 
     @exit_method
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        # The garbage collector can end a block at exit or in the loop's thread, where waiting would hang.
-        if sys.is_finalizing() or threading.current_thread().name == THREAD_NAME:
+        # The garbage collector can end a block at exit or in one of our threads, where waiting would hang.
+        if sys.is_finalizing() or threading.current_thread().name in (THREAD_NAME, RELAY_NAME):
             return
         try:
             run(_leave(self._context, error))
@@ -102,10 +109,27 @@ async def _leave(context: AbstractAsyncContextManager[Any], error: BaseException
     await context.__aexit__(None if error is None else type(error), error, None)
 
 
-def _loop() -> asyncio.AbstractEventLoop:
-    refuse_green_threads()
+@types.coroutine
+def _rest_of(operation: Any) -> Generator[Any, None, Any]:
+    """`await` refuses a coroutine that has begun."""
+    return (yield from operation)
+
+
+def _unwrap(outcome: Outcome[T]) -> T:
+    if isinstance(outcome, BaseException):
+        raise outcome
+    return outcome[0]
+
+
+def _threads() -> tuple[asyncio.AbstractEventLoop, Relays | None]:
+    """Under gevent there are no relays, since each blocking call would take a thread of its small pool."""
+    is_green = refuse_green_threads()
     with _starting:
-        return _loop_of(os.getpid())
+        loop = _loop_of(os.getpid())
+        return loop, None if is_green else _relays_of(loop)
+
+
+_relays_of = functools.cache(Relays)
 
 
 @functools.cache

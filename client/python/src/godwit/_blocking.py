@@ -1,14 +1,14 @@
-"""The blocking client. It runs the asyncio client in a background thread, which also renews locks and
-updates caches. Transaction functions run in the caller's thread."""
+"""The blocking client. It runs the asyncio client in background threads, which also renew locks and
+update caches. Transaction functions run in the caller's thread."""
 
 import copy
 import functools
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Generic, ParamSpec, Self, TypeVar
 
 from ._attempts import Attempts
-from ._background import Block, run
+from ._background import Block, call, run
 from ._cache import Cache
 from ._changes import AsyncChangeGroup, AsyncChanges
 from ._client import AsyncClient
@@ -52,11 +52,11 @@ class Scope:
         self.delete_range = tx.delete_range
 
     def get(self, key: str | bytes) -> bytes | None:
-        return run(self._tx.get(key))
+        return call(self._tx.get(key))
 
     def get_many(self, keys: Iterable[str | bytes]) -> list[bytes | None]:
         # A generator must run in the caller's thread, where it may make blocking calls.
-        return run(self._tx.get_many(listed(keys)))
+        return call(self._tx.get_many(listed(keys)))
 
     def scan(
         self,
@@ -67,10 +67,10 @@ class Scope:
         limit: int | None = None,
         reverse: bool = False,
     ) -> dict[bytes, bytes]:
-        return run(self._tx.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
+        return call(self._tx.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
 
     def count(self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b"") -> int:
-        return run(self._tx.count(prefix, start=start, end=end))
+        return call(self._tx.count(prefix, start=start, end=end))
 
 
 class EntityScope(Scope):
@@ -90,10 +90,10 @@ class Transaction(Scope):
         return EntityScope(self._tx.entity(collection, id, passive=passive))
 
     def get_many(self, keys: Iterable[str | bytes | tuple[Scope, str | bytes]]) -> list[bytes | None]:
-        return run(self._tx.get_many([_unwrapped(key) for key in listed(keys)]))
+        return call(self._tx.get_many([_unwrapped(key) for key in listed(keys)]))
 
     def require(self, lock: Lock) -> None:
-        run(self._tx.require(lock))
+        call(self._tx.require(lock))
 
 
 class Stream(Generic[T]):
@@ -267,21 +267,21 @@ class Client:
     def get(
         self, key: str | bytes, *, snapshot: bytes | None = None, read: ReadMode | None = None
     ) -> KeyValue | None:
-        return run(self._client.get(key, snapshot=snapshot, read=read))
+        return call(self._client.get(key, snapshot=snapshot, read=read))
 
     def put(
         self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
     ) -> int:
-        return run(self._client.put(key, value, ttl=ttl, lease=lease))
+        return call(self._client.put(key, value, ttl=ttl, lease=lease))
 
     def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> int:
-        return run(self._client.add(key, delta, ttl=ttl))
+        return call(self._client.add(key, delta, ttl=ttl))
 
     def append(self, prefix: str | bytes, value: str | bytes, *, ttl: float | None = None) -> bytes:
-        return run(self._client.append(prefix, value, ttl=ttl))
+        return call(self._client.append(prefix, value, ttl=ttl))
 
     def delete(self, key: str | bytes) -> bool:
-        return run(self._client.delete(key))
+        return call(self._client.delete(key))
 
     def scan(
         self,
@@ -307,12 +307,12 @@ class Client:
         snapshot: bytes | None = None,
         read: ReadMode | None = None,
     ) -> int:
-        return run(self._client.count(prefix, start=start, end=end, snapshot=snapshot, read=read))
+        return call(self._client.count(prefix, start=start, end=end, snapshot=snapshot, read=read))
 
     def snapshot(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
     ) -> bytes:
-        return run(self._client.snapshot(prefix, start=start, end=end))
+        return call(self._client.snapshot(prefix, start=start, end=end))
 
     def transact(self, function: Callable[[Transaction], T]) -> T:
         attempts = Attempts(self._client)
@@ -322,23 +322,23 @@ class Client:
                 result = tx._run.call(function, Transaction(tx))
                 tx._refuse_unfinished(result)
             except Exception:
-                if run(attempts.abort(tx)):
+                if call(attempts.abort(tx)):
                     raise
             else:
-                if run(attempts.commit(tx)):
+                if call(attempts.commit(tx)):
                     return result
 
     def txn(self, request: pb.TxnRequest | pb.EntityTxnRequest) -> pb.TxnResponse:
-        return run(self._client.txn(request))
+        return call(self._client.txn(request))
 
     def grant(self, ttl: float, *, prefix: str | bytes) -> Lease:
-        return run(self._client.grant(ttl, prefix=prefix))
+        return call(self._client.grant(ttl, prefix=prefix))
 
     def renew(self, lease: Lease) -> None:
-        run(self._client.renew(lease))
+        call(self._client.renew(lease))
 
     def revoke(self, lease: Lease) -> None:
-        run(self._client.revoke(lease))
+        call(self._client.revoke(lease))
 
     def watch(
         self,
@@ -365,10 +365,10 @@ class Client:
         return Block(self._client.lock(key, value=value, ttl=ttl, wait=wait), lambda lock: lock)
 
     def proclaim(self, lock: Lock, value: str | bytes) -> None:
-        run(self._client.proclaim(lock, value))
+        call(self._client.proclaim(lock, value))
 
     def leader(self, key: str | bytes) -> Leader | None:
-        return run(self._client.leader(key))
+        return call(self._client.leader(key))
 
     def observe(self, key: str | bytes) -> AbstractContextManager[Stream[Leader | None]]:
         return Block(self._client.observe(key), Stream)
@@ -387,12 +387,12 @@ class Client:
             yield from page
 
 
-def _blocking(method: Callable[P, Awaitable[T]]) -> Callable[P, T]:
+def _blocking(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
     @functools.wraps(method)
-    def call(*args: P.args, **kwargs: P.kwargs) -> T:
-        return run(method(*args, **kwargs))
+    def blocking(*args: P.args, **kwargs: P.kwargs) -> T:
+        return call(method(*args, **kwargs))
 
-    return call
+    return blocking
 
 
 def _unwrapped(key: str | bytes | tuple[Scope, str | bytes]) -> str | bytes | tuple[AsyncScope, str | bytes]:
@@ -404,5 +404,8 @@ def _unwrapped(key: str | bytes | tuple[Scope, str | bytes]) -> str | bytes | tu
 
 
 def _iterate(items: AsyncIterator[T]) -> Iterator[T]:
-    while (item := run(anext(items, None))) is not None:
+    async def take() -> T | None:
+        return await anext(items, None)
+
+    while (item := call(take())) is not None:
         yield item

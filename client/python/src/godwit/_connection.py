@@ -1,10 +1,12 @@
 """One gRPC channel, and the health of the host behind it.
 
-Calls use grpcio's futures, whose channels, unlike those of `grpc.aio`, are not bound to an event loop.
+Calls use grpcio's futures, whose channels, unlike those of `grpc.aio`, are not bound to an event loop. In a
+relay they block.
 """
 
 import asyncio
 import enum
+import threading
 import time
 import weakref
 from collections.abc import Callable
@@ -15,6 +17,7 @@ import grpc
 
 from ._credentials import Credentials
 from ._errors import GodwitError, UnavailableError, from_status
+from ._relay import current
 from ._routes import Route
 from .store.v1.store_pb2_grpc import StoreStub
 
@@ -26,6 +29,8 @@ HEALTH_TIMEOUT_S = 2
 # The encoded `grpc.health.v1.HealthCheckResponse`, which saves a dependency.
 NOT_SERVING = b"\x08\x02"
 ANNOUNCED_VERSION_HEADER = "godwit-announced-version"
+# gRPC's message for a call that has not left the client. After any other, the call may have reached a host.
+NOT_SENT = "failed to connect to all addresses"
 CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1),
@@ -68,9 +73,11 @@ class Connection:
         self.features: set[str] = set()
         self.calls: weakref.WeakSet[object] = weakref.WeakSet()
         """The calls and streams in progress."""
+        self._is_closed = False
 
     def close(self) -> None:
         """Calls in progress raise `UnavailableError`."""
+        self._is_closed = True
         self._channel.close()
 
     async def send(
@@ -81,6 +88,8 @@ class Connection:
         caller: Metadata = (),
     ) -> T:
         """Makes one attempt."""
+        if current.loop:
+            return self._send_blocking(method, request, timeout, self._metadata + caller)
         call = method.future(request, timeout=timeout, metadata=self._metadata + caller)
         self.calls.add(call)
         try:
@@ -111,6 +120,26 @@ class Connection:
         except GodwitError:
             return Health.READY
         return Health.UNREADY if status == NOT_SERVING else Health.READY
+
+    def _send_blocking(
+        self,
+        method: "grpc.UnaryUnaryMultiCallable[Request, T]",
+        request: Request,
+        timeout: float,
+        metadata: Metadata,
+    ) -> T:
+        current.has_blocked, relay = True, threading.current_thread()
+        self.calls.add(relay)
+        try:
+            return method(request, timeout=timeout, metadata=metadata)
+        except grpc.RpcError as error:
+            raise from_status(error) from None
+        except ValueError:
+            if self._is_closed:  # By the loop, since this connection was chosen.
+                raise UnavailableError(f"{NOT_SENT}: the connection is closed") from None
+            raise
+        finally:
+            self.calls.discard(relay)
 
 
 def settle(outcome: Future[T], receive: Callable[[], T]) -> None:

@@ -6,7 +6,8 @@
 - The host of a preferred route is ready again.
 - The TLS files have changed. Calls in progress and streams stay on the old connection while it lasts.
 
-Health is checked once a second, and only while a call waits or the client is away from its first route.
+Health is checked once a second, and only while a call waits or the client is away from its first route. The
+timer runs in between too, since a relay cannot start it. Only the event loop changes the connections.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ import weakref
 from collections import defaultdict
 from collections.abc import Sequence
 
+from . import _relay
 from ._connection import Connection, Health
 from ._credentials import Credentials
 from ._routes import Route, Routes
@@ -72,9 +74,9 @@ class Failover:
     def choose(self, failed: Sequence[Connection]) -> Connection:
         """The connection for a call's next attempt, which must start before the next `await`."""
         if self._monitored_in is not asyncio.get_running_loop():
+            self._monitored_in = asyncio.get_running_loop()
             self._schedule()
-        if self._files:
-            self._files.poll()
+        self._poll()
         if self._has_old_files(self._current):
             self._current = self._connect(self._current.route)
         if self._current not in failed:
@@ -90,6 +92,14 @@ class Failover:
             spare = self._spares[route] = self._connect(route)
         return spare
 
+    def choose_in_relay(self, features: set[str]) -> Connection | None:
+        """The connection for a blocking attempt, unless something is left for the loop to do first."""
+        if _relay.current.has_blocked or self._monitored_in is not _relay.current.loop:
+            return None
+        self._poll()
+        connection = self._current
+        return connection if features <= connection.features and not self._has_old_files(connection) else None
+
     def note_success(self, connection: Connection, failed: Sequence[Connection]) -> None:
         if self._current in failed and connection in self._open:
             for route in {each.route for each in failed} - {connection.route}:
@@ -103,6 +113,11 @@ class Failover:
             self._files.reload()
         return self._has_old_files(connection)
 
+    def _poll(self) -> None:
+        self.routes.refresh()
+        if self._files:
+            self._files.poll()
+
     def _has_old_files(self, connection: Connection) -> bool:
         return self._files is not None and connection.tls is not self._files.latest
 
@@ -113,9 +128,8 @@ class Failover:
 
     def _schedule(self) -> None:
         """A timer, since a sleeping task would be reported if its loop closed before the client."""
-        self.routes.refresh()
-        self._monitored_in = asyncio.get_running_loop()
-        self._monitored_in.call_later(CHECK_INTERVAL_S, self._tick)
+        if self._monitored_in is (loop := asyncio.get_running_loop()):
+            loop.call_later(CHECK_INTERVAL_S, self._tick)
 
     def _tick(self) -> None:
         if self.closed or self._owner() is None:
@@ -123,10 +137,11 @@ class Failover:
             return
         self._disconnect([each for each in self._open if not each.calls])
         if self.routes.before(self._current.route) or any(each.calls for each in self._open):
+            self.routes.refresh()
             self._checking = asyncio.create_task(self._check())
             self._checking.add_done_callback(lambda _: self._schedule())
         else:
-            self._monitored_in = None
+            self._schedule()
 
     async def _check(self) -> None:
         current, used = self._current, list(self._open)

@@ -4,6 +4,8 @@ The request id of a lock's release is not among them, so that an unfinished upgr
 released.
 """
 
+from typing import Any
+
 from google.protobuf.message import Message
 
 from .store.v1 import store_pb2 as pb
@@ -18,28 +20,33 @@ COMMIT = "commit"
 STREAMS = "streams"
 ORIGIN = "origin"
 LANES = "lanes"
-READS = pb.GetRequest, pb.ScanRequest, pb.EntityGetRequest, pb.EntityScanRequest
+READS = {pb.GetRequest, pb.ScanRequest, pb.EntityGetRequest, pb.EntityScanRequest}
+ALWAYS: dict[type[Message], str] = {
+    pb.ReadRequest: COMMIT,
+    pb.CommitRequest: COMMIT,
+    pb.EntityChangesRequest: ENTITY_CHANGES,
+    pb.AppendRequest: APPEND,
+    pb.EntityAppendRequest: APPEND,
+}
+TXNS = {pb.TxnRequest, pb.EntityTxnRequest}
+MOVES = {pb.EntityRequest, pb.EntityMoveRequest}
 
 
-def needed_by(request: Message) -> set[str]:
-    if isinstance(request, pb.EntityRequest | pb.EntityMoveRequest) and request.request_id:
-        return {VERSION_8, RETRY_OUTCOMES}
-    if isinstance(request, pb.ReadRequest | pb.CommitRequest):
-        return {VERSION_8, COMMIT}
-    if isinstance(request, pb.WatchRequest) and request.from_start:
-        return {VERSION_8, STREAMS}
-    if isinstance(request, pb.EntityChangesRequest):
-        return {VERSION_8, ENTITY_CHANGES}
-    if isinstance(request, READS) and request.HasField("read"):
-        return {VERSION_8, READ_MODES}
-    if _appends(request):
-        return {VERSION_8, APPEND}
-    return {VERSION_8}
+def needed_by(request: Any) -> str:
+    """What it needs besides `VERSION_8`, or else that. A failing `isinstance` of a message is slow."""
+    kind = type(request)
+    if kind in READS and request.HasField("read"):
+        return READ_MODES
+    if kind in MOVES and request.request_id:
+        return RETRY_OUTCOMES
+    if kind is pb.WatchRequest and request.from_start:
+        return STREAMS
+    if kind in TXNS and "append" in kinds_of_operations(request):
+        return APPEND
+    return ALWAYS.get(kind, VERSION_8)
 
 
-def _appends(request: Message) -> bool:
-    if isinstance(request, pb.TxnRequest):
-        return any(each.HasField("append") for each in (*request.success, *request.failure))
-    if isinstance(request, pb.EntityTxnRequest):
-        return any(each.operation.HasField("append") for each in (*request.success, *request.failure))
-    return isinstance(request, pb.AppendRequest | pb.EntityAppendRequest)
+def kinds_of_operations(txn: pb.TxnRequest | pb.EntityTxnRequest) -> set[str | None]:
+    steps: list[Message] = [*txn.success, *txn.failure]
+    operations = (step.operation if isinstance(step, pb.EntityOperation) else step for step in steps)
+    return {operation.WhichOneof("kind") for operation in operations}

@@ -12,8 +12,12 @@ _ADVICE_GEVENT = (
 _ADVICE_EVENTLET = "godwit does not work under eventlet, where a waiting call would stop all greenlets"
 
 
-def refuse_green_threads() -> None:
-    """For each call too, since a server may patch its workers after it has loaded the application."""
+def refuse_green_threads() -> bool:
+    """For each call too, since a server may patch its workers after it has loaded the application.
+
+    Returns whether threads are green, in the mode that works.
+    """
+    patched = []
     if gevent := sys.modules.get("gevent.monkey"):
         patched = [gevent.is_module_patched(name) for name in ("threading", "queue", "socket")]
         is_prepared = getattr(sys.modules.get("grpc._cython.cygrpc"), "g_gevent_activated", False)
@@ -23,3 +27,4 @@ def refuse_green_threads() -> None:
         eventlet.is_monkey_patched(name) for name in ("thread", "socket")
     ):
         raise RuntimeError(_ADVICE_EVENTLET)
+    return any(patched)

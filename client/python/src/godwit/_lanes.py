@@ -8,7 +8,7 @@ WRITES_PER_QUESTION = 256
 
 
 class Lanes:
-    """Hands out request ids. A lane whose write has failed is not given back."""
+    """Hands out request ids. A lane whose write has failed is not given back. Threads can share it."""
 
     def __init__(self) -> None:
         self.are_known = False
@@ -23,8 +23,12 @@ class Lanes:
             self._plain_writes += 1
             return unique, None
         if self._process != os.getpid():
-            self._process, self._idle = os.getpid(), []
-        name, number = self._idle.pop() if self._idle else (unique, 0)
+            self._idle = []  # First, or another thread could take a lane of the parent.
+            self._process = os.getpid()
+        try:
+            name, number = self._idle.pop()
+        except IndexError:
+            name, number = unique, 0
         return f"godwit-lane/{name}/{number}/{unique}", (name, number + 1)
 
     def give_back(self, lane: Lane) -> None:

@@ -16,7 +16,7 @@ import grpc
 from google.protobuf.message import Message
 
 from ._block import CLEANUP_WAIT_MAX_S, Cleanup
-from ._connection import Connection, Metadata
+from ._connection import NOT_SENT, Connection, Metadata
 from ._credentials import Credentials
 from ._errors import (
     AccessError,
@@ -29,11 +29,12 @@ from ._errors import (
     UnsupportedError,
 )
 from ._failover import Failover
-from ._features import LANES, ORIGIN, RETRY_OUTCOMES, VERSION_8, needed_by
+from ._features import LANES, ORIGIN, RETRY_OUTCOMES, TXNS, VERSION_8, kinds_of_operations, needed_by
 from ._function import refuse_within_function
 from ._green import refuse_green_threads
 from ._held import HeldLocks
 from ._lanes import Lanes
+from ._relay import current, enter_loop
 from ._routes import Route, Routes
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
@@ -49,9 +50,7 @@ USER_BYTES_MAX = 1024
 ATTEMPTS_MIN = 3
 # After this long without an answer to `Features`, the host is asked for its version too.
 FEATURES_PATIENCE_S = 0.5
-# gRPC's message for a call that has not left the client. After any other, the call may have reached a host.
-NOT_SENT = "failed to connect to all addresses"
-READS = (
+READS = {
     pb.GetRequest,
     pb.ScanRequest,
     pb.ReadRequest,
@@ -61,7 +60,7 @@ READS = (
     pb.EntityLocateRequest,
     pb.EntityListRequest,
     pb.CollectionScanRequest,
-)
+}
 WRITE_METHODS: dict[type[Message], str] = {
     pb.PutRequest: "`put`",
     pb.AddRequest: "`add`",
@@ -82,7 +81,7 @@ WRITE_METHODS: dict[type[Message], str] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Answer(Generic[T]):
     response: T
     may_be_repeat: bool
@@ -101,6 +100,7 @@ class Backoff:
 
     async def wait(self) -> bool:
         """Sleeps, and returns whether there is time for another attempt."""
+        await enter_loop()
         await asyncio.sleep(min(random.uniform(0, self._delay), self.remaining()))
         self._delay = min(2 * self._delay, 0.5)
         return self.remaining() > 0
@@ -183,17 +183,20 @@ class Transport:
         if is_write := _is_write(request):
             refuse_within_function(self.root, WRITE_METHODS.get(type(request), "a write"))
             # The client returns no result of a lease's renewal or revocation.
-            if hasattr(request, "request_id") and not request.request_id and not isinstance(request, pb.Lease):
+            if hasattr(request, "request_id") and not request.request_id and type(request) is not pb.Lease:
                 request.request_id, lane = self._lanes.take()
                 optional = feature or (LANES if self._lanes.is_question_due() else None)
         is_unknown = may_be_applied = is_id_ignored = False
 
-        async def attempt(connection: Connection, timeout: float) -> Answer[T]:
+        async def attempt(
+            connection: Connection, timeout: float
+        ) -> "Answer[T]":  # Quoted, or each call would evaluate it.
             nonlocal is_unknown, may_be_applied, is_id_ignored
             is_id_ignored |= feature is not None and feature not in connection.features
             try:
                 response = await connection.send(method(connection.stub), request, timeout, self.caller)
-                self._lanes.are_known |= LANES in connection.features
+                if LANES in connection.features:
+                    self._lanes.are_known = True
                 if lane:
                     self._lanes.give_back(lane)
                 return Answer(response, may_be_applied and is_id_ignored)
@@ -229,13 +232,15 @@ class Transport:
         The host is also asked for the feature `optional`, but may lack it.
         """
         refuse_green_threads()
-        if timeout and isinstance(request, pb.EntityMoveRequest):
+        if timeout and type(request) is pb.EntityMoveRequest:
             # Another attempt would copy the entity anew. Pings and health checks still end one at a bad host.
             share_max = timeout
+            await enter_loop()  # An interruption must end it too.
         else:
             timeout = min(timeout or self.timeout, self.timeout)
             share_max = timeout / ATTEMPTS_MIN
-        backoff, needed = Backoff(timeout), needed_by(request) - {optional}
+        backoff, needed = Backoff(timeout), {VERSION_8, needed_by(request)}
+        needed.discard(optional)
         if self._origin:
             needed.add(ORIGIN)
         wanted = needed | {optional} if optional else needed
@@ -243,7 +248,13 @@ class Transport:
         failed: list[Connection] = []
         outdated: set[Route] = set()
         while not self._failover.closed:
-            connection, share = self._failover.choose(failed), min(share_max, backoff.remaining())
+            connection = (
+                self._failover.choose_in_relay(wanted) if current.loop else self._failover.choose(failed)
+            )
+            if connection is None:
+                await enter_loop()
+                continue
+            share = min(share_max, backoff.remaining())
             try:
                 if wanted <= connection.features or connection in asked:
                     result = await attempt(connection, share)
@@ -320,15 +331,10 @@ def _origin_metadata(origin: str) -> Metadata:
     return (("godwit-origin", origin),) if origin else ()
 
 
-def _is_write(request: Message) -> bool:
+def _is_write(request: Any) -> bool:
     """Whether the request can change anything."""
-    if isinstance(request, pb.CommitRequest) and not request.writes:
-        return False
-    if isinstance(request, pb.TxnRequest | pb.EntityTxnRequest):
+    kind = type(request)
+    if kind in TXNS:
         # With an id, the retry of a read would come back without results.
-        steps: list[Message] = [*request.success, *request.failure]
-        operations = [step.operation if isinstance(step, pb.EntityOperation) else step for step in steps]
-        destroys = isinstance(request, pb.EntityTxnRequest) and request.destroy
-        if not destroys and {operation.WhichOneof("kind") for operation in operations} <= {"get", "scan"}:
-            return False
-    return not isinstance(request, READS)
+        return getattr(request, "destroy", False) or not kinds_of_operations(request) <= {"get", "scan"}
+    return bool(request.writes) if kind is pb.CommitRequest else kind not in READS

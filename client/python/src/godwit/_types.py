@@ -111,10 +111,12 @@ class Gap:
 
 
 def encode(text: str | bytes) -> bytes:
+    if isinstance(text, bytes):
+        return text
     # protobuf would take None for an empty value, or for the prefix of all keys.
-    if not isinstance(text, str | bytes):
+    if not isinstance(text, str):
         raise TypeError(f"keys and values must be str or bytes, not {type(text).__name__}")
-    return text.encode() if isinstance(text, str) else text
+    return text.encode()
 
 
 def ttl_ms(ttl: float | None) -> int:
@@ -132,18 +134,15 @@ def snapshot_token(snapshot: bytes | None) -> bytes:
 
 
 def read_options(read: ReadMode | None) -> pb.ReadOptions | None:
+    if read is None:
+        return None
     if isinstance(read, Stale):
         if not 0 <= read.seconds * 1_000 < 2**32:
             raise ValueError(f"the staleness must be from 0 seconds to 49 days, not {read.seconds}")
         return pb.ReadOptions(mode=pb.ReadOptions.STALE, max_staleness_ms=int(read.seconds * 1_000))
-    modes = {
-        "index": pb.ReadOptions.INDEX,
-        "lease": pb.ReadOptions.LEASE,
-        "follower": pb.ReadOptions.FOLLOWER,
-    }
-    if read is not None and read not in modes:
+    if read not in ("index", "lease", "follower"):
         raise ValueError(f'read must be "index", "lease", "follower" or Stale(seconds), not {read!r}')
-    return None if read is None else pb.ReadOptions(mode=modes[read])
+    return pb.ReadOptions(mode=getattr(pb.ReadOptions, read.upper()))
 
 
 def decode_pair(pair: pb.KeyValue) -> KeyValue:
@@ -169,8 +168,10 @@ def decode_location(location: pb.EntityLocation) -> Location:
 
 
 def decode_event(event: pb.Event) -> Event:
-    pair = decode_pair(event.pair) if event.type == pb.Event.PUT else None
-    return Event(event.pair.key, event.pair.mod_revision, pair)
+    if event.type != pb.Event.PUT:
+        return Event(event.pair.key, event.pair.mod_revision, None)
+    pair = decode_pair(event.pair)
+    return Event(pair.key, pair.mod_revision, pair)
 
 
 def decode_gap(gap: pb.CollectionGap) -> Gap:
