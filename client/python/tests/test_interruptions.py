@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from types import FrameType
 from typing import Any
@@ -100,6 +101,39 @@ def test_a_signal_at_any_step_ends_an_async_lock(db: Client, godwit_cluster: Dev
             await asyncio.to_thread(eventually, lambda: db.count("a") == 0)
 
     asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_signal_at_any_step_of_a_call_stops_no_others(db: Client, pool: ThreadPoolExecutor) -> None:
+    caught: list[BaseException] = []
+    for step in itertools.count():
+        assert pool.submit(db.put, "a", "").result(TIMEOUT_S)
+        with strike(step, caught):
+            db.put("a", "")
+            sys.setprofile(None)
+        if len(caught) <= step:
+            break
+    assert len(caught) > 10
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_signal_during_a_read_skips_no_event(db: Client) -> None:
+    caught: list[BaseException] = []
+    with db.watch() as changes:
+        for step in itertools.count():
+            db.transact(lambda tx: [tx.put(key, "") for key in "ab"])
+            keys: list[bytes] = []
+            with strike(step, caught):
+                while len(keys) < 2:
+                    keys += [changes.next(TIMEOUT_S).key]
+                    assert changes.resume_token
+                sys.setprofile(None)
+            while len(keys) < 2:
+                keys += [changes.next(TIMEOUT_S).key]
+            assert keys == [b"a", b"b"]
+            if len(caught) <= step:
+                break
+    assert len(caught) > 10
 
 
 @pytest.mark.parametrize("stage", ["taking", "holding", "releasing"])

@@ -74,6 +74,18 @@ def test_the_token_after_each_event_resumes_there(db: Client) -> None:
             assert next(resumed).key == expected
 
 
+def test_the_events_of_a_response_need_no_event_loop(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    with db.watch() as changes:
+        put_together(db, "abc", b"")
+        assert next(changes).key == b"a"
+        with monkeypatch.context() as patch:
+            patch.delattr("godwit._blocking.run")
+            assert next(changes).key == b"b"
+    assert list(changes) == []
+    with db.watch(resume_token=changes.resume_token) as resumed:
+        assert resumed.next(TIMEOUT_S).key == b"c"
+
+
 def test_a_cache_whose_load_is_cut_off_starts_anew(
     db: Client, proxy: Proxy, proxied: Client, pool: ThreadPoolExecutor
 ) -> None:

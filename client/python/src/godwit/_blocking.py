@@ -121,6 +121,17 @@ class Watch(Stream[Event]):
 
     _stream: AsyncWatch
 
+    def next(self, timeout: float | None = None) -> Event:
+        """Crosses to the event loop only for the first event of a response."""
+        stream = self._stream
+        while not stream._closed:
+            for event in stream._items:
+                return event
+            run(stream._fill(), timeout)
+        raise StopIteration
+
+    __next__ = next
+
     @property
     def resume_token(self) -> bytes:
         return self._stream.resume_token

@@ -43,6 +43,9 @@ class HeldLocks:
     def __init__(self) -> None:
         self._by_key: dict[bytes, Lock] = {}
 
+    def __bool__(self) -> bool:
+        return bool(self._by_key)
+
     def find(self, key: bytes) -> Lock | None:
         """Call it before a request, whose answer says nothing about a lock that is acquired meanwhile."""
         return self._by_key.get(key)

@@ -4,6 +4,7 @@ A resumed stream repeats those events, with shards in any order and new tokens i
 recognized by key and revision, since a key's revisions only rise, also through splits and merges.
 """
 
+from collections.abc import Iterable
 from typing import Self
 
 from google.protobuf.message import DecodeError
@@ -14,15 +15,37 @@ from .store.v1 import store_pb2 as pb
 WITH_EVENTS = b"\0"
 
 
+class Trail:
+    """A host's token, and the key and revision of each event beyond it. It only grows."""
+
+    def __init__(self, token: bytes, events: Iterable[tuple[bytes, int]]) -> None:
+        self.token = token
+        self.events = list(events)
+        self._encoded = 0, b""
+
+    def to_bytes(self, count: int) -> bytes:
+        """The position after `count` events, for any thread. It extends the previous result."""
+        known, encoded = self._encoded
+        if not 0 < known <= count:
+            known, encoded = 0, WITH_EVENTS + pb.WatchResponse(resume_token=self.token).SerializeToString()
+        more = pb.WatchResponse()
+        for key, revision in dict(self.events[known:count]).items():
+            pair = more.events.add().pair
+            pair.key, pair.mod_revision = key, revision
+        encoded += more.SerializeToString()  # Protobuf merges messages that follow each other.
+        self._encoded = count, encoded
+        return encoded
+
+
 class Position:
-    def __init__(self) -> None:
-        self.token = b""
-        # Each key's last revision in the current stream, since `token`.
-        self._received: dict[bytes, int] = {}
+    def __init__(self, token: bytes = b"", events: Iterable[tuple[bytes, int]] = ()) -> None:
         # Each key's last revision from earlier streams, until the current one has repeated it.
-        self._expected: dict[bytes, int] = {}
-        # Once it was asked for, each event only extends it.
-        self._encoded: bytearray | None = None
+        self._expected = dict(events)
+        self.trail = Trail(token, self._expected.items())
+
+    @property
+    def token(self) -> bytes:
+        return self.trail.token
 
     @classmethod
     def from_bytes(cls, encoded: bytes) -> Self:
@@ -36,38 +59,26 @@ class Position:
             saved = pb.WatchResponse()
         if not saved.resume_token:
             raise ValueError("resume_token is not one that a watch returned")
-        position = cls()
-        position.token = saved.resume_token
-        position._expected = {event.pair.key: event.pair.mod_revision for event in saved.events}
-        return position
+        return cls(saved.resume_token, ((event.pair.key, event.pair.mod_revision) for event in saved.events))
 
     def to_bytes(self) -> bytes:
-        if self._encoded is None:
-            returned = (self._received | self._expected).items()
-            start = WITH_EVENTS + pb.WatchResponse(resume_token=self.token).SerializeToString()
-            self._encoded = bytearray().join([start, *(_encode(*each) for each in returned)])
-        return bytes(self._encoded)
+        return self.trail.to_bytes(len(self.trail.events))
 
     def rewind(self) -> None:
         """A new stream starts at `token`."""
-        self._received, self._expected = {}, self._received | self._expected
+        self._expected = dict(self.trail.events)
 
     def record_event(self, key: bytes, revision: int) -> bool:
         """Returns whether the event is new."""
-        self._received[key] = revision
-        returned = self._expected.get(key, 0)
-        if revision >= returned:
-            self._expected.pop(key, None)
-        if revision > returned and self._encoded is not None:
-            self._encoded += _encode(key, revision)
-        return revision > returned
+        if key in self._expected:
+            returned = self._expected[key]
+            if revision >= returned:
+                del self._expected[key]
+            if revision <= returned:
+                return False
+        self.trail.events.append((key, revision))
+        return True
 
     def record_token(self, token: bytes) -> None:
         if token:
-            self.token, self._received, self._encoded = token, {}, None
-
-
-def _encode(key: bytes, revision: int) -> bytes:
-    """Protobuf merges messages that follow each other."""
-    event = pb.Event(pair=pb.KeyValue(key=key, mod_revision=revision))
-    return pb.WatchResponse(events=[event]).SerializeToString()
+            self.trail = Trail(token, self._expected.items())

@@ -1,8 +1,8 @@
 """Streams that resume at any host.
 
-Receiving and reconnecting run beside the reader, so a read's timeout or cancellation ends only its wait. Only
-the reader decodes responses with items, so a resume token never passes an item that has not been read. Little
-is received ahead, so a slow reader's backlog stays in the cluster.
+Receiving and reconnecting run beside the reader, so a read's timeout or cancellation ends only its wait. A
+resume token never passes an item that has not been read. Little is received ahead, so a slow reader's backlog
+stays in the cluster.
 """
 
 import asyncio
@@ -53,20 +53,7 @@ class AsyncStream(ABC, Generic[T]):
         while not self._closed:
             for item in self._items:
                 return item
-            if self._resuming and not self._resuming.done():
-                await asyncio.wait([self._resuming])
-            elif self._resuming:
-                resumed, self._resuming = self._resuming, None
-                if not resumed.cancelled():
-                    resumed.result()
-            elif self._call is None:
-                self._resuming = asyncio.create_task(self._resume())
-                self._resuming.add_done_callback(_mark_retrieved)
-            elif self._call.is_readable:
-                self._take(self._call)
-            else:
-                await self._call.wait()
-        self._disconnect()
+            await self._advance()
         raise StopAsyncIteration
 
     @abstractmethod
@@ -76,6 +63,24 @@ class AsyncStream(ABC, Generic[T]):
     @abstractmethod
     def _decode(self, response: Any) -> Iterator[T]:
         """The response's items. They are all read before the next response or call."""
+
+    async def _advance(self) -> None:
+        """One step towards more items."""
+        if self._resuming and not self._resuming.done():
+            await asyncio.wait([self._resuming])
+        elif self._resuming:
+            resumed, self._resuming = self._resuming, None
+            if not resumed.cancelled():
+                resumed.result()
+        elif self._call is None:
+            self._resuming = asyncio.create_task(self._resume())
+            self._resuming.add_done_callback(_mark_retrieved)
+        elif self._call.is_readable:
+            self._take(self._call)
+        else:
+            await self._call.wait()
+        if self._closed:
+            self._disconnect()
 
     def _close(self) -> None:
         self._closed = True

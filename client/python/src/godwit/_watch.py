@@ -1,6 +1,7 @@
 """Watches, by event or by consistent point."""
 
 from collections.abc import Iterator
+from operator import length_hint
 
 from ._held import token_of
 from ._position import Position
@@ -21,11 +22,13 @@ class AsyncWatch(SingleStream[Event]):
         # A token grows with the number of shards. `position` is exact without one in each response.
         self._request.periodic_tokens = True
         self._position = position
+        # Replaced as a whole, since other threads and signal handlers may call it at any time.
+        self._encode_token = position.to_bytes
 
     @property
     def resume_token(self) -> bytes:
         """Starts another watch of the same keys, exactly after the last event that was read."""
-        return self._position.to_bytes()
+        return self._encode_token()
 
     def _start(self, stub: StoreStub) -> Iterator[pb.WatchResponse]:
         self._position.rewind()
@@ -34,19 +37,26 @@ class AsyncWatch(SingleStream[Event]):
         return stub.Watch(self._request, metadata=self._transport.metadata)
 
     def _decode(self, response: pb.WatchResponse) -> Iterator[Event]:
-        if response.events:
-            return self._deliver(response)
-        self._position.record_token(response.resume_token)  # `resume_token` must work before the first read.
-        return iter(())
+        """All events at once, so that a blocking reader can take each in one uninterruptible step."""
+        record = self._position.record_event
+        events = [event for event in map(decode_event, response.events) if record(event.key, event.revision)]
+        _note_losses(self._transport, events)
+        unread, before = iter(events), self._position.trail
+        self._position.record_token(response.resume_token)
+        after = self._position.trail
+        count_before, count_after = len(before.events), len(after.events)
 
-    def _deliver(self, response: pb.WatchResponse) -> Iterator[Event]:
-        for number, event in enumerate(map(decode_event, response.events), 1):
-            is_new = self._position.record_event(event.key, event.revision)
-            if number == len(response.events):
-                self._position.record_token(response.resume_token)
-            if is_new:
-                _note_loss(self._transport, event)
-                yield event
+        def encode_token() -> bytes:
+            left = length_hint(unread)
+            return before.to_bytes(count_before - left) if left else after.to_bytes(count_after)
+
+        self._encode_token = encode_token
+        return unread
+
+    async def _fill(self) -> None:
+        """Waits for an event, and leaves it in `_items`."""
+        while not self._closed and not length_hint(self._items):
+            await self._advance()
 
 
 class ConsistentWatch(SingleStream[list[Event] | None]):
@@ -67,15 +77,16 @@ class ConsistentWatch(SingleStream[list[Event] | None]):
             self._changes = {}
             self._request.ClearField("resume_token")
             yield None
-        for event in map(decode_event, response.events):
-            _note_loss(self._transport, event)
-            self._changes[event.key] = event
+        events = list(map(decode_event, response.events))
+        _note_losses(self._transport, events)
+        self._changes.update((event.key, event) for event in events)
         if response.consistent:
             changes, self._changes, self._request.resume_token = self._changes, {}, response.resume_token
             yield list(changes.values())
 
 
-def _note_loss(transport: Transport, event: Event) -> None:
+def _note_losses(transport: Transport, events: list[Event]) -> None:
     """A lock's token is the revision that created its key."""
-    if (lock := transport.locks.find(event.key)) and event.revision > lock.token:
-        lock._note_holder(token_of(event.pair))
+    for event in events if transport.locks else ():
+        if (lock := transport.locks.find(event.key)) and event.revision > lock.token:
+            lock._note_holder(token_of(event.pair))
