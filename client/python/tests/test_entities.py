@@ -205,7 +205,7 @@ def test_an_attempt_that_was_never_sent_leaves_no_doubt(db: Client, proxy: Proxy
     proxy.down = True
     eventually(lambda: not proxy.connections)
     # The client must have seen the connection end, or it would send the attempt.
-    eventually(lambda: run(proxied._client._transport._failover._current.check()) is Health.SILENT)
+    eventually(lambda: run(proxied._async._transport._failover._current.check()) is Health.SILENT)
     assert not proxied.entity("users", "certain").create()
 
 

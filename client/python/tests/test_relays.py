@@ -1,5 +1,6 @@
 """The blocking client's calls, whose first attempts block in threads of their own."""
 
+import inspect
 import signal
 import subprocess
 import sys
@@ -78,7 +79,7 @@ def test_a_blocked_call_leaves_a_host_that_was_cut_off_while_the_client_was_idle
     with Client([host.endpoint, spare.endpoint], timeout=TIMEOUT_S) as client:
         warm_up(client)
         ticks.clear()
-        eventually(lambda: client._client._transport._failover in ticks)
+        eventually(lambda: client._async._transport._failover in ticks)
         host.cut_off()
         assert pool.submit(client.put, "a", "").result(PROMPT_S) == 2
     spare.stop()
@@ -130,6 +131,39 @@ def test_ctrl_c_ends_a_program_whose_call_is_blocked(host: FakeHost, block: str)
             assert process.returncode == -signal.SIGINT
         finally:
             process.kill()
+
+
+def test_an_interrupted_move_is_cancelled(host: FakeHost, pool: ThreadPoolExecutor) -> None:
+    def interrupt() -> None:
+        eventually(lambda: host.moves)
+        signal.pthread_kill(main, signal.SIGUSR1)
+
+    main, previous = threading.get_ident(), signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    with Client(host.endpoint, timeout=TIMEOUT_S) as client:
+        warm_up(client)
+        host.stalls = True
+        pool.submit(interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            client.entity("users", "ann").move_to("eu", timeout=3_600)
+        signal.signal(signal.SIGUSR1, previous)
+        eventually(lambda: not client._async._transport._failover._current.calls)
+
+
+def test_blocked_calls_delay_no_others(host: FakeHost, db: Client) -> None:
+    count = _relay.RELAYS_MAX + 8
+    with ThreadPoolExecutor(count + 1) as pool, Client(host.endpoint, timeout=TIMEOUT_S) as client:
+        warm_up(client)
+        host.stalls = True
+        for _ in range(count):
+            pool.submit(client.put, "a", "")
+        eventually(lambda: len(client._async._transport._failover._current.calls) == count)
+        assert pool.submit(db.put, "a", "").result(PROMPT_S)
+    assert sum(thread.name == _relay.RELAY_NAME for thread in threading.enumerate()) <= _relay.RELAYS_MAX
+
+
+def test_blocking_methods_do_not_pass_for_coroutines() -> None:
+    assert not inspect.iscoroutinefunction(inspect.unwrap(Client.delete))
+    assert list(inspect.signature(Client.delete).parameters) == ["self", "key"]
 
 
 def test_a_forked_process_has_its_own_relays(godwit_cluster: DevCluster) -> None:

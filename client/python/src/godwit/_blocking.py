@@ -3,9 +3,10 @@ update caches. Transaction functions run in the caller's thread."""
 
 import copy
 import functools
+import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from ._attempts import Attempts
 from ._background import Block, call, run
@@ -28,49 +29,48 @@ from ._types import (
     Gap,
     KeyValue,
     Leader,
-    Lease,
     Location,
     ReadMode,
     scan_request,
 )
 from ._watch import AsyncWatch
-from .store.v1 import store_pb2 as pb
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+def _blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
+    """The blocking form of a method of `self._async`, with its signature and docstring."""
+
+    @functools.wraps(method)
+    def blocking(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return call(method(self._async, *args, **kwargs))
+
+    # Mocks would follow `__wrapped__`, and take this for a coroutine function.
+    vars(blocking)["__signature__"] = inspect.signature(vars(blocking).pop("__wrapped__"))
+    return blocking
 
 
 class Scope:
     """The blocking form of `AsyncScope`."""
 
     def __init__(self, tx: AsyncScope) -> None:
-        self._tx = tx
+        self._async = tx
         self.put = tx.put
         self.add = tx.add
         self.append = tx.append
         self.delete = tx.delete
         self.delete_range = tx.delete_range
 
-    def get(self, key: str | bytes) -> bytes | None:
-        return call(self._tx.get(key))
+    get = _blocking(AsyncScope.get)
+    scan = _blocking(AsyncScope.scan)
+    count = _blocking(AsyncScope.count)
 
     def get_many(self, keys: Iterable[str | bytes]) -> list[bytes | None]:
         # A generator must run in the caller's thread, where it may make blocking calls.
-        return call(self._tx.get_many(listed(keys)))
-
-    def scan(
-        self,
-        prefix: str | bytes = b"",
-        *,
-        start: str | bytes = b"",
-        end: str | bytes = b"",
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> dict[bytes, bytes]:
-        return call(self._tx.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
-
-    def count(self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b"") -> int:
-        return call(self._tx.count(prefix, start=start, end=end))
+        return call(self._async.get_many(listed(keys)))
 
 
 class EntityScope(Scope):
@@ -84,16 +84,16 @@ class EntityScope(Scope):
 class Transaction(Scope):
     """The blocking form of `AsyncTransaction`."""
 
-    _tx: AsyncTransaction
+    _async: AsyncTransaction
 
     def entity(self, collection: str, id: str, *, passive: bool = False) -> EntityScope:
-        return EntityScope(self._tx.entity(collection, id, passive=passive))
+        return EntityScope(self._async.entity(collection, id, passive=passive))
 
     def get_many(self, keys: Iterable[str | bytes | tuple[Scope, str | bytes]]) -> list[bytes | None]:
-        return call(self._tx.get_many([_unwrapped(key) for key in listed(keys)]))
+        return call(self._async.get_many([_unwrapped(key) for key in listed(keys)]))
 
     def require(self, lock: Lock) -> None:
-        call(self._tx.require(lock))
+        call(self._async.require(lock))
 
 
 class Stream(Generic[T]):
@@ -174,7 +174,7 @@ class ChangeGroup(Stream[tuple[Any, Batch]]):
         *,
         resume_token: bytes | None = None,
     ) -> None:
-        run(self._stream.add(name, entity._entity, prefix, resume_token=resume_token))
+        run(self._stream.add(name, entity._async, prefix, resume_token=resume_token))
 
     def remove(self, name: Hashable) -> None:
         run(self._stream.remove(name))
@@ -184,22 +184,23 @@ class Entity:
     """The blocking form of `AsyncEntity`."""
 
     def __init__(self, entity: AsyncEntity) -> None:
-        self._entity = entity
+        self._async = entity
         self.name = entity.name
-        self.get = _blocking(entity.get)
-        self.put = _blocking(entity.put)
-        self.add = _blocking(entity.add)
-        self.append = _blocking(entity.append)
-        self.delete = _blocking(entity.delete)
-        self.delete_range = _blocking(entity.delete_range)
-        self.scan_with_token = _blocking(entity.scan_with_token)
-        self.count = _blocking(entity.count)
-        self.create = _blocking(entity.create)
-        self.destroy = _blocking(entity.destroy)
-        self.locate = _blocking(entity.locate)
-        self.move_to = _blocking(entity.move_to)
-        self.pin = _blocking(entity.pin)
-        self.unpin = _blocking(entity.unpin)
+
+    get = _blocking(AsyncEntity.get)
+    put = _blocking(AsyncEntity.put)
+    add = _blocking(AsyncEntity.add)
+    append = _blocking(AsyncEntity.append)
+    delete = _blocking(AsyncEntity.delete)
+    delete_range = _blocking(AsyncEntity.delete_range)
+    scan_with_token = _blocking(AsyncEntity.scan_with_token)
+    count = _blocking(AsyncEntity.count)
+    create = _blocking(AsyncEntity.create)
+    destroy = _blocking(AsyncEntity.destroy)
+    locate = _blocking(AsyncEntity.locate)
+    move_to = _blocking(AsyncEntity.move_to)
+    pin = _blocking(AsyncEntity.pin)
+    unpin = _blocking(AsyncEntity.unpin)
 
     def scan(
         self,
@@ -211,38 +212,39 @@ class Entity:
         reverse: bool = False,
         read: ReadMode | None = None,
     ) -> Iterator[KeyValue]:
-        request = self._entity._scan_request(prefix, start, end, reverse=reverse, read=read)
-        for page in _iterate(pages(self._entity._transport, request, limit)):
+        request = self._async._scan_request(prefix, start, end, reverse=reverse, read=read)
+        for page in _iterate(pages(self._async._transport, request, limit)):
             yield from page.pairs
 
     def changes(
         self, prefix: str | bytes = b"", *, resume_token: bytes | None = None
     ) -> AbstractContextManager[Changes]:
-        return Block(self._entity.changes(prefix, resume_token=resume_token), Changes)
+        return Block(self._async.changes(prefix, resume_token=resume_token), Changes)
 
     def watch(self) -> AbstractContextManager[Stream[dict[bytes, bytes]]]:
-        return Block(self._entity.watch(), Stream)
+        return Block(self._async.watch(), Stream)
 
 
 class Collection:
     """The blocking form of `AsyncCollection`."""
 
     def __init__(self, collection: AsyncCollection) -> None:
-        self._collection = collection
+        self._async = collection
         self.name = collection.name
-        self.snapshot = _blocking(collection.snapshot)
+
+    snapshot = _blocking(AsyncCollection.snapshot)
 
     def scan(
         self, start: str = "", limit: int | None = None, snapshot: bytes | None = None
     ) -> Iterator[CollectionPair]:
-        transport = self._collection._transport
+        transport = self._async._transport
         for page in _iterate(collection_pages(transport, self.name, start, limit, snapshot)):
             yield from page
 
     def watch(
         self, snapshot: bytes | None = None, resume_token: bytes | None = None
     ) -> AbstractContextManager[CollectionWatch]:
-        return Block(self._collection.watch(snapshot=snapshot, resume_token=resume_token), CollectionWatch)
+        return Block(self._async.watch(snapshot=snapshot, resume_token=resume_token), CollectionWatch)
 
 
 class Client:
@@ -257,13 +259,13 @@ class Client:
         user: str = "",
         origin: str = "",
     ) -> None:
-        self._client = AsyncClient(
+        self._async = AsyncClient(
             endpoints, credentials=credentials, timeout=timeout, user=user, origin=origin
         )
 
     def with_user(self, user: str) -> Self:
         client = copy.copy(self)
-        client._client = self._client.with_user(user)
+        client._async = self._async.with_user(user)
         return client
 
     def __enter__(self) -> Self:
@@ -273,26 +275,21 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        run(self._client.close())
+        run(self._async.close())
 
-    def get(
-        self, key: str | bytes, *, snapshot: bytes | None = None, read: ReadMode | None = None
-    ) -> KeyValue | None:
-        return call(self._client.get(key, snapshot=snapshot, read=read))
-
-    def put(
-        self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
-    ) -> int:
-        return call(self._client.put(key, value, ttl=ttl, lease=lease))
-
-    def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> int:
-        return call(self._client.add(key, delta, ttl=ttl))
-
-    def append(self, prefix: str | bytes, value: str | bytes, *, ttl: float | None = None) -> bytes:
-        return call(self._client.append(prefix, value, ttl=ttl))
-
-    def delete(self, key: str | bytes) -> bool:
-        return call(self._client.delete(key))
+    get = _blocking(AsyncClient.get)
+    put = _blocking(AsyncClient.put)
+    add = _blocking(AsyncClient.add)
+    append = _blocking(AsyncClient.append)
+    delete = _blocking(AsyncClient.delete)
+    count = _blocking(AsyncClient.count)
+    snapshot = _blocking(AsyncClient.snapshot)
+    txn = _blocking(AsyncClient.txn)
+    grant = _blocking(AsyncClient.grant)
+    renew = _blocking(AsyncClient.renew)
+    revoke = _blocking(AsyncClient.revoke)
+    proclaim = _blocking(AsyncClient.proclaim)
+    leader = _blocking(AsyncClient.leader)
 
     def scan(
         self,
@@ -306,27 +303,11 @@ class Client:
         read: ReadMode | None = None,
     ) -> Iterator[KeyValue]:
         request = scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot, read=read)
-        for page in _iterate(pages(self._client._transport, request, limit)):
+        for page in _iterate(pages(self._async._transport, request, limit)):
             yield from page.pairs
 
-    def count(
-        self,
-        prefix: str | bytes = b"",
-        *,
-        start: str | bytes = b"",
-        end: str | bytes = b"",
-        snapshot: bytes | None = None,
-        read: ReadMode | None = None,
-    ) -> int:
-        return call(self._client.count(prefix, start=start, end=end, snapshot=snapshot, read=read))
-
-    def snapshot(
-        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
-    ) -> bytes:
-        return call(self._client.snapshot(prefix, start=start, end=end))
-
     def transact(self, function: Callable[[Transaction], T]) -> T:
-        attempts = Attempts(self._client)
+        attempts = Attempts(self._async)
         while True:
             tx = attempts.begin()
             try:
@@ -339,18 +320,6 @@ class Client:
                 if call(attempts.commit(tx)):
                     return result
 
-    def txn(self, request: pb.TxnRequest | pb.EntityTxnRequest) -> pb.TxnResponse:
-        return call(self._client.txn(request))
-
-    def grant(self, ttl: float, *, prefix: str | bytes) -> Lease:
-        return call(self._client.grant(ttl, prefix=prefix))
-
-    def renew(self, lease: Lease) -> None:
-        call(self._client.renew(lease))
-
-    def revoke(self, lease: Lease) -> None:
-        call(self._client.revoke(lease))
-
     def watch(
         self,
         key: str | bytes = b"",
@@ -359,11 +328,11 @@ class Client:
         snapshot: bytes | None = None,
         resume_token: bytes | None = None,
     ) -> AbstractContextManager[Watch]:
-        watch = self._client.watch(key, prefix=prefix, snapshot=snapshot, resume_token=resume_token)
+        watch = self._async.watch(key, prefix=prefix, snapshot=snapshot, resume_token=resume_token)
         return Block(watch, Watch)
 
     def cache(self, prefix: str | bytes) -> AbstractContextManager[Cache]:
-        return Block(self._client.cache(prefix), lambda cache: cache)
+        return Block(self._async.cache(prefix), lambda cache: cache)
 
     def lock(
         self,
@@ -373,37 +342,23 @@ class Client:
         ttl: float = DEFAULT_TTL_S,
         wait: float | None = None,
     ) -> AbstractContextManager[Lock]:
-        return Block(self._client.lock(key, value=value, ttl=ttl, wait=wait), lambda lock: lock)
-
-    def proclaim(self, lock: Lock, value: str | bytes) -> None:
-        call(self._client.proclaim(lock, value))
-
-    def leader(self, key: str | bytes) -> Leader | None:
-        return call(self._client.leader(key))
+        return Block(self._async.lock(key, value=value, ttl=ttl, wait=wait), lambda lock: lock)
 
     def observe(self, key: str | bytes) -> AbstractContextManager[Stream[Leader | None]]:
-        return Block(self._client.observe(key), Stream)
+        return Block(self._async.observe(key), Stream)
 
     def entity(self, collection: str, id: str, *, passive: bool = False) -> Entity:
-        return Entity(self._client.entity(collection, id, passive=passive))
+        return Entity(self._async.entity(collection, id, passive=passive))
 
     def change_group(self) -> AbstractContextManager[ChangeGroup]:
-        return Block(self._client.change_group(), ChangeGroup)
+        return Block(self._async.change_group(), ChangeGroup)
 
     def collection(self, name: str) -> Collection:
-        return Collection(self._client.collection(name))
+        return Collection(self._async.collection(name))
 
     def entities(self, collection: str, *, start: str = "") -> Iterator[Location]:
-        for page in _iterate(location_pages(self._client._transport, collection, start)):
+        for page in _iterate(location_pages(self._async._transport, collection, start)):
             yield from page
-
-
-def _blocking(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
-    @functools.wraps(method)
-    def blocking(*args: P.args, **kwargs: P.kwargs) -> T:
-        return call(method(*args, **kwargs))
-
-    return blocking
 
 
 def _unwrapped(key: str | bytes | tuple[Scope, str | bytes]) -> str | bytes | tuple[AsyncScope, str | bytes]:
@@ -411,7 +366,7 @@ def _unwrapped(key: str | bytes | tuple[Scope, str | bytes]) -> str | bytes | tu
         return key
     scope, own = key
     # `AsyncTransaction.get_many` rejects anything else.
-    return scope._tx if isinstance(scope, Scope) else scope, own
+    return scope._async if isinstance(scope, Scope) else scope, own
 
 
 def _iterate(items: AsyncIterator[T]) -> Iterator[T]:
