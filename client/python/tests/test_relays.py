@@ -82,6 +82,7 @@ def test_a_blocked_call_leaves_a_host_that_was_cut_off_while_the_client_was_idle
         eventually(lambda: client._async._transport._failover in ticks)
         host.cut_off()
         assert pool.submit(client.put, "a", "").result(PROMPT_S) == 2
+        assert spare.checks, "the call did not move before it had failed"
     spare.stop()
 
 
@@ -150,13 +151,14 @@ def test_an_interrupted_move_is_cancelled(host: FakeHost, pool: ThreadPoolExecut
 
 
 def test_blocked_calls_delay_no_others(host: FakeHost, db: Client) -> None:
-    count = _relay.RELAYS_MAX + 8
+    count = 2 * _relay.RELAYS_MAX + 8  # A call that starts a relay does not use it.
     with ThreadPoolExecutor(count + 1) as pool, Client(host.endpoint, timeout=TIMEOUT_S) as client:
         warm_up(client)
         host.stalls = True
+        calls, started = client._async._transport._failover._current.calls, list[object]()
         for _ in range(count):
-            pool.submit(client.put, "a", "")
-        eventually(lambda: len(client._async._transport._failover._current.calls) == count)
+            started.append(pool.submit(client.put, "a", ""))
+            eventually(lambda: len(calls) == len(started))
         assert pool.submit(db.put, "a", "").result(PROMPT_S)
     assert sum(thread.name == _relay.RELAY_NAME for thread in threading.enumerate()) <= _relay.RELAYS_MAX
 
