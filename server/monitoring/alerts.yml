@@ -120,7 +120,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A shard is full of request ids, and writes with new ones wait."
-          description: "Update the clients, or send the ids in lanes."
+          description: "Update the clients, use lanes, or split the shard."
       - alert: GodwitDiskStalled
         expr: godwit_alarms{kind="slow_disk"} > 0
         labels: {severity: critical}
