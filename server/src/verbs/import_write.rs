@@ -1,8 +1,9 @@
 //! Writing one window of an import: batches of plain keys, the count of rows, and what follows a failure.
 //!
 //! Keys are written in their own order, not the file's. So after a refusal the earlier lines are still written, and the
-//! error names the first line that is refused. After any other failure nothing more is sent, since each further request
-//! might wait for its whole deadline. Requests that are under way are always awaited, so that the count is right.
+//! error names the first line that is refused. An earlier line that a later one of the window replaces is not written by
+//! itself, and shares that one's fate. After any other failure nothing more is sent, since each further request might
+//! wait for its whole deadline. Requests that are under way are always awaited, so that the count is right.
 //!
 //! A host that is short of memory still admits small writes. If it has refused a batch until the deadline, the rest of the
 //! import is therefore written key by key.
