@@ -192,7 +192,7 @@ func TestStreamResumesAfterWholeBatches(t *testing.T) {
 		}
 	}
 	equal(t, seen, []string{
-		"false 2 false t2 <nil>", "true 0 false  <nil>", "false 1 false  <nil>", "true 0 false  <nil>",
+		"false 0 true t1 <nil>", "false 2 false t2 <nil>", "true 0 false  <nil>", "false 1 false  <nil>", "true 0 false  <nil>",
 		"false 0 true t4 <nil>", "false 0 false  godwit: no",
 	})
 	equal(t, []any{<-tokens, <-tokens, <-tokens, <-tokens}, []any{"t0", "t1", "t3", nil})

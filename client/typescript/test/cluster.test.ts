@@ -170,7 +170,7 @@ test("neither a result nor an error comes from a stale read", async () => {
 test("a refusal or another call's failure that follows from a stale read is retried", async () => {
   const other = connect(endpoint, { timeoutMs });
   const slips = [
-    (tx: Transaction) => tx.entity("missing", "a").put("k", ""),
+    (tx: Transaction) => Promise.resolve(tx.entity("missing", "a").put("k", "")),
     () => other.get("k", { signal: AbortSignal.abort() }),
   ];
   for (const slip of slips) {
@@ -248,7 +248,7 @@ test("writes whose replies are lost apply once", async () => {
 });
 
 test("a lock excludes others, and a cancelled waiter leaves", async () => {
-  const options = { ttlMs: 120_000 };
+  const [options, other] = [{ ttlMs: 120_000 }, connect(endpoint, { timeoutMs })];
   const first = await db.lock(
     "mutex",
     async (lock) => {
@@ -257,12 +257,12 @@ test("a lock excludes others, and a cancelled waiter leaves", async () => {
         { reason: "LOCK_TAKEN" },
       );
       const abort = new AbortController();
-      const cancelled = db.lock("mutex", () => assert.fail(), { ...options, signal: abort.signal });
+      const cancelled = other.lock("mutex", () => assert.fail(), { ...options, signal: abort.signal });
       await until(async () => (await waiters("mutex")) === 1);
       abort.abort();
       await assert.rejects(cancelled, { reason: "CANCELLED" });
       assert.equal(await waiters("mutex"), 0);
-      const next = db.lock("mutex", ({ token }) => token, options);
+      const next = other.lock("mutex", ({ token }) => token, options);
       await until(async () => (await waiters("mutex")) === 1);
       await db.transact((tx) => tx.require(lock));
       return { lock, next };
