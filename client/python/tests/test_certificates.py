@@ -1,13 +1,14 @@
 """Files that are replaced while a client uses them."""
 
 import shutil
+import traceback
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-from godwit import AccessError, Client, Credentials
+from godwit import AccessError, Client, Credentials, InvalidError
 from godwit._credentials import TlsFiles
 from godwit.testing import DevCluster, dev_cluster
 from support import TIMEOUT_S, eventually
@@ -98,6 +99,23 @@ def test_a_password_login_follows_its_ca(secure: Secure, tmp_path: Path) -> None
     with Client(secure.cluster.endpoints, credentials=credentials, timeout=TIMEOUT_S / 4) as client:
         shutil.copy(secure.certs / "ca.crt", tmp_path)
         assert client.get("missing") is None
+
+
+def test_the_frames_of_an_error_do_not_show_the_login(secure: Secure, tmp_path: Path) -> None:
+    """Error trackers and debug pages record their variables."""
+    password = tmp_path / "password"
+    password.write_text("open sesame")
+    secure.run("user", "add", "bob", "--role=admin", f"--new-password-file={password}")
+    credentials = Credentials.password(secure.certs / "ca.crt", "bob", password.read_text())
+    with Client(secure.cluster.endpoints, credentials=credentials, timeout=TIMEOUT_S) as client:
+        for _ in range(5):  # The first attempts of the later ones block.
+            with pytest.raises(InvalidError) as raised:
+                client.put("", "")
+            error: BaseException | None = raised.value
+            while error:
+                for frame, _line in traceback.walk_tb(error.__traceback__):
+                    assert frame.f_code.co_filename == __file__ or "Basic " not in repr(frame.f_locals)
+                error = error.__context__
 
 
 def test_a_stream_that_loses_its_rights_tries_the_new_files(secure: Secure, tmp_path: Path) -> None:

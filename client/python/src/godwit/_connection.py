@@ -89,7 +89,7 @@ class Connection:
     ) -> T:
         """Makes one attempt."""
         if current.loop:
-            return self._send_blocking(method, request, timeout, self._metadata + caller)
+            return self._send_blocking(method, request, timeout, caller)
         call = method.future(request, timeout=timeout, metadata=self._metadata + caller)
         self.calls.add(call)
         try:
@@ -126,16 +126,18 @@ class Connection:
         method: "grpc.UnaryUnaryMultiCallable[Request, T]",
         request: Request,
         timeout: float,
-        metadata: Metadata,
+        caller: Metadata,
     ) -> T:
+        """No variable in an error's frames may hold the login, since error trackers record them."""
         current.has_blocked, relay = True, threading.current_thread()
         self.calls.add(relay)
         try:
-            return method(request, timeout=timeout, metadata=metadata)
+            return method(request, timeout=timeout, metadata=self._metadata + caller)
         except grpc.RpcError as error:
-            raise from_status(error) from None
-        except ValueError:
+            raise from_status(error.with_traceback(None)) from None
+        except ValueError as error:
             if self._is_closed:  # By the loop, since this connection was chosen.
+                error.__traceback__ = None
                 raise UnavailableError(f"{NOT_SENT}: the connection is closed") from None
             raise
         finally:
