@@ -7,12 +7,14 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from types import FrameType
 from typing import Any
 
 import pytest
 
 from fake import FakeHost
 from godwit import Client, ClosedError, _connection, _failover, _relay
+from godwit._routes import Routes
 from godwit.testing import DevCluster
 from support import TIMEOUT_S, eventually
 
@@ -63,6 +65,24 @@ def test_threads_share_no_lane(host: FakeHost, pool: ThreadPoolExecutor) -> None
         lanes.setdefault(name, []).append(int(number))
     assert len(lanes) <= 8
     assert all(numbers == list(range(numbers[0], numbers[-1] + 1)) for numbers in lanes.values())
+
+
+def test_threads_may_refresh_the_routes_at_once(pool: ThreadPoolExecutor) -> None:
+    def overtake(frame: FrameType, event: str, argument: object) -> Any:
+        """Before each line, another thread runs that has found the lookup due too."""
+        if event == "line" and routes._lookup_due:
+            routes._lookup_due = 0.0
+            if routes._lookup and routes._lookup.is_alive():
+                routes._lookup.join()
+            pool.submit(routes.refresh).result(PROMPT_S)
+        return overtake if frame.f_code is Routes.refresh.__code__ else None
+
+    routes, previous = Routes("127.0.0.1:7420"), sys.gettrace()
+    sys.settrace(overtake)
+    try:
+        routes.refresh()
+    finally:
+        sys.settrace(previous)
 
 
 def test_a_blocked_call_leaves_a_host_that_was_cut_off_while_the_client_was_idle(

@@ -48,8 +48,9 @@ class Routes:
         """Resolves the names in a thread, so that a silent name server delays nothing."""
         if time.monotonic() >= self._lookup_due and not (self._lookup and self._lookup.is_alive()):
             self._lookup_due = time.monotonic() + LOOKUP_INTERVAL_S
-            self._lookup = threading.Thread(target=self._resolve, daemon=True)
-            self._lookup.start()
+            # Another thread may be here too, and replace the attribute.
+            self._lookup = lookup = threading.Thread(target=self._resolve, daemon=True)
+            lookup.start()
 
     def _resolve(self) -> None:
         for name, known in self._addresses.items():
