@@ -487,7 +487,7 @@ impl Ended {
         facts.shortfalls.extend(
             plan.script
                 .iter()
-                .flat_map(|script| script.shortfalls(&facts.mechanisms)),
+                .flat_map(|script| script.shortfalls([&facts.mechanisms, &self.report.transactions])),
         );
         self.report.mechanisms.clone_from(&facts.mechanisms);
         if used.keys.is_empty() && facts.invariants.is_empty() {

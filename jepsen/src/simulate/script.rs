@@ -26,7 +26,7 @@ pub(super) struct Script {
     /// Each is repeated from its time, in milliseconds, until it is accepted.
     pub(super) requests: Vec<(u64, Request)>,
     pub(super) disaster: Disaster,
-    /// How often mechanisms must run, by their names in the totals.
+    /// How often mechanisms or the workloads' events must run, by their names in the totals.
     requires: BTreeMap<String, u64>,
 }
 
@@ -50,11 +50,11 @@ pub(super) enum Request {
 }
 
 impl Script {
-    pub(super) fn shortfalls(&self, ran: &BTreeMap<String, u64>) -> Vec<String> {
+    pub(super) fn shortfalls(&self, totals: [&BTreeMap<String, u64>; 2]) -> Vec<String> {
         let missed = self
             .requires
             .iter()
-            .filter(|(name, times)| ran.get(*name) < Some(times));
+            .filter(|(name, times)| totals.iter().all(|ran| ran.get(*name) < Some(times)));
         missed
             .map(|(name, times)| format!("{name} ran fewer than {times} times"))
             .collect()
@@ -108,8 +108,8 @@ mod tests {
     fn every_script_is_valid_and_requires_something() {
         for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/schedules")).unwrap() {
             let script = Plan::of_script(1, &file.unwrap().path()).unwrap().script.unwrap();
-            assert!(!script.shortfalls(&BTreeMap::new()).is_empty());
-            assert!(script.shortfalls(&script.requires).is_empty());
+            assert!(!script.shortfalls([&BTreeMap::new(); 2]).is_empty());
+            assert!(script.shortfalls([&BTreeMap::new(), &script.requires]).is_empty());
         }
     }
 }
