@@ -53,7 +53,7 @@ def is_settled(endpoint: str) -> bool:
     replicas = json.loads(command(endpoint, "admin", "replicas", "--json"))["replicas"]
     voters = [each["shard_id"] for each in replicas if each["role"] in ("leader", "voter")]
     status = json.loads(command(endpoint, "admin", "status", "--json"))
-    is_replicated = all(voters.count(each["shard_id"]) == REPLICAS for each in replicas)
+    is_replicated = all(voters.count(each["shard_id"]) >= REPLICAS for each in replicas)
     return len(set(voters)) > 1 and is_replicated and status["migrations_active"] == 0
 
 
