@@ -45,7 +45,7 @@ type Id = [u8; 24];
 /// In a numbered id, so many bytes after the name are its number, in big-endian order. The digest has the rest.
 const NUMBER_BYTES: usize = 5;
 
-/// Whether a mutation's id is an [`Id`] followed by the byte 1, which needs [`Rules::V9`](super::Rules::V9).
+/// Whether a mutation's id has 24 bytes and then the byte 1, which needs [`Rules::V9`](super::Rules::V9).
 pub fn is_numbered(id: &[u8]) -> bool {
     matches!(id.get(size_of::<Id>()..), Some([1]))
 }
