@@ -1,4 +1,4 @@
-//! The host's part in appends: the gate of their cluster version, and the names of their receipts.
+//! The host's part in appends: the names of their receipts, and the gate of their cluster version, which lanes share.
 
 use client::Feature;
 use client::entity::layout::{self, KeyKind};
