@@ -12,3 +12,4 @@ pub use emulation::connect::DelayedConnector;
 pub use emulation::delayed::{BUFFERED_BYTES_MAX, DelayedIo};
 pub use inbound::accept::{Listener, incoming};
 pub use inbound::limit::{ConnectionCounts, ConnectionLimit, Counted, Demoted, Rank, TooManyConnections};
+pub use inbound::shortcut::{Shortcut, WithShortcut};

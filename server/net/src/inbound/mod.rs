@@ -2,3 +2,4 @@
 
 pub(super) mod accept;
 pub(super) mod limit;
+pub(super) mod shortcut;

@@ -20,6 +20,7 @@ const DEPARTURES_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone)]
 struct HostConnector {
     security: Arc<Security>,
+    transport: Arc<dyn Connector>,
     tls_from: Mode,
     /// An encoded [`Principal`]; empty for the host's own rights.
     on_behalf_of: Bytes,
@@ -42,6 +43,7 @@ impl Security {
     fn connector(self: &Arc<Self>) -> HostConnector {
         HostConnector {
             security: self.clone(),
+            transport: self.transport.clone(),
             tls_from: Mode::Prefer,
             on_behalf_of: Bytes::new(),
         }
@@ -49,7 +51,10 @@ impl Security {
 }
 
 pub(super) fn connector_for(host: &Host, actor: &Actor) -> (Bytes, Arc<dyn Connector>) {
-    let mut connector = host.security().connector();
+    let mut connector = HostConnector {
+        transport: host.security().forwarding.clone(),
+        ..host.security().connector()
+    };
     let mut principal = &Principal::Anonymous;
     // Sessions are bound to their user, so a connector must not change its principal between retries.
     if host.security().mode() > Mode::Off && *actor.principal != Principal::Anonymous {
@@ -97,7 +102,7 @@ pub(super) async fn departures_at(security: &Security, address: &str) -> io::Res
 
 impl Connector for HostConnector {
     fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
-        let (security, connecting) = (self.security.clone(), self.security.transport.connect(address));
+        let (security, connecting) = (self.security.clone(), self.transport.connect(address));
         let Some(certificates) = &security.certificates else {
             return connecting;
         };
@@ -136,6 +141,6 @@ impl Connector for HostConnector {
     }
 
     fn resolve_all(&self, address: &str) -> BoxFuture<Vec<String>> {
-        self.security.transport.resolve_all(address)
+        self.transport.resolve_all(address)
     }
 }

@@ -71,6 +71,8 @@ pub struct Security {
     config: SecurityConfig,
     /// The connector below TLS.
     transport: Arc<dyn Connector>,
+    /// The same for callers' requests. The host's own must find out who really answers at its address.
+    forwarding: Arc<dyn Connector>,
     pub(crate) certificates: Option<Certificates>,
     pub(crate) connections: connection::Registry,
     pub(crate) audit: audit::Audit,
@@ -92,6 +94,7 @@ impl Security {
         certificates: Option<Certificates>,
         auth: StoredAuth,
         transport: Arc<dyn Connector>,
+        forwarding: Arc<dyn Connector>,
         context: raft::HostContext,
     ) -> Arc<Self> {
         let (auth, loss) = match auth {
@@ -108,6 +111,7 @@ impl Security {
             config,
             certificates,
             transport,
+            forwarding,
             connections: Default::default(),
             audit: Default::default(),
             installing: Mutex::default(),

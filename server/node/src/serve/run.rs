@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryFutureExt};
-use godwit_net::{Listener, incoming};
+use godwit_net::{Listener, Shortcut, incoming};
 use placement::auth::Mode;
 use storage::log::{LogFault, LogHub, LogOptions, OpenLogError};
 use storage::seeded_bug;
@@ -126,7 +126,8 @@ pub async fn run_with<L: Listener>(
 ) -> Result<(), RunError> {
     let context = env.raft.context.clone();
     let running = async move {
-        let (node, wal_writer) = open(config, address, env)?;
+        let (shortcut, listener) = Shortcut::to(address.clone(), listener, env.connector.clone());
+        let (node, wal_writer) = open(config, address, env, shortcut)?;
         let host = &node.host;
         // Asked before anyone is served: `init` makes a member, too, and starts what it needs by itself.
         let past = match host.cluster_id() {
@@ -180,7 +181,12 @@ fn run_to_end(
 }
 
 /// Opens the data folder and the log.
-fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Node, WalWriter), RunError> {
+fn open(
+    config: HostConfig,
+    address: String,
+    mut env: HostEnv,
+    shortcut: Shortcut,
+) -> Result<(Node, WalWriter), RunError> {
     let certificates = Certificates::open(&config.security, &address)?;
     let metrics = Metrics::new();
     let log = DataFolder::log_in(&config.data_dir);
@@ -209,6 +215,7 @@ fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Node, 
         certificates,
         auth,
         env.connector.clone(),
+        Arc::new(shortcut),
         env.raft.context.clone(),
     );
     if identity.cluster_id.is_some() {
