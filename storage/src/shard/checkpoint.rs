@@ -20,7 +20,8 @@ use super::mvcc::fresh::{FreshRows, merge};
 use super::mvcc::key::Key;
 use super::mvcc::rows::{RowTable, RowWriter, write_rows};
 use super::record::{CheckpointBody, Kind, SessionBody, row_key, seal, seal_into};
-use super::request_ids::RequestKey;
+use super::request_ids::{RequestKey, record_of};
+use super::session::Remembered;
 use super::store::{Activity, Durable, Inner, ShardStore, Shared};
 use crate::engine::{Durability, Engine, ReadEngineError, ReadView, WriteEngineError, WriteTx};
 use crate::failpoint;
@@ -77,7 +78,7 @@ pub struct Capture {
     rows: Arc<FreshRows>,
     removed: Vec<(u64, Key)>,
     sessions: Vec<(u64, Option<SessionBody>)>,
-    request_ids: Vec<(RequestKey, Option<SessionBody>)>,
+    request_ids: Vec<(RequestKey, Option<Remembered>)>,
     checkpoint: CheckpointBody,
     /// `None` if the index is whole and stays so.
     base: Option<BaseBody>,
@@ -232,16 +233,15 @@ impl Capture {
     /// Writes sessions and what the checkpoint says. Answers with the bytes that sessions take more than before.
     fn put_rest(&self, tx: &mut WriteTx<'_>) -> Result<i64, WriteEngineError> {
         let added_before = tx.added_bytes();
-        let sessions = self
-            .sessions
-            .iter()
-            .map(|(id, body)| (id.to_be_bytes().to_vec(), body));
-        let request_ids = self.request_ids.iter().map(|(key, body)| (key.encode(), body));
-        for (key, session) in sessions.chain(request_ids) {
-            match session {
-                Some(body) => tx.put(SESSIONS, &key, &seal(Kind::Session, &key, body))?,
-                None => tx.delete(SESSIONS, &key)?,
-            }
+        let mut write = |key: &[u8], body: Option<&SessionBody>| match body {
+            Some(body) => tx.put(SESSIONS, key, &seal(Kind::Session, key, body)),
+            None => tx.delete(SESSIONS, key),
+        };
+        for (id, body) in &self.sessions {
+            write(&id.to_be_bytes(), body.as_ref())?;
+        }
+        for (key, outcome) in &self.request_ids {
+            write(&key.encode(), outcome.map(record_of).as_ref())?;
         }
         let added_bytes = tx.added_bytes() - added_before;
         write_meta(tx, &self.shared.owner, &self.checkpoint)?;

@@ -250,12 +250,14 @@ impl RequestIds {
     ///
     /// The newest comes first. Ids lie just before the first session, and if that record exceeds a page, redb gives a
     /// page of its own to each key that is inserted next to it.
-    pub(crate) fn take_changed(&mut self) -> Vec<(RequestKey, Option<SessionBody>)> {
+    pub(crate) fn take_changed(&mut self) -> Vec<(RequestKey, Option<Remembered>)> {
         self.changed.append(&mut self.added);
         let changed = std::mem::take(&mut self.changed).into_iter().rev();
-        changed
-            .map(|key| (key, self.by_age.contains(&key).then(|| self.body(&key))))
-            .collect()
+        let outcome_at = |key: RequestKey| {
+            let (outcome, executed_ms) = self.outcomes.get(&key.id)?;
+            (*executed_ms == key.executed_ms).then_some(*outcome)
+        };
+        changed.map(|key| (key, outcome_at(key))).collect()
     }
 
     /// Takes back the keys of a checkpoint that was not written.
@@ -264,7 +266,9 @@ impl RequestIds {
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, SessionBody)> {
-        self.by_age.iter().map(|key| (key.encode(), self.body(key)))
+        self.by_age
+            .iter()
+            .map(|key| (key.encode(), record_of(self.outcomes[&key.id].0)))
     }
 
     /// Adds a stored record; false if it is malformed.
@@ -303,12 +307,13 @@ impl RequestIds {
             self.changed.insert(key);
         }
     }
+}
 
-    fn body(&self, key: &RequestKey) -> SessionBody {
-        SessionBody {
-            outcomes: vec![self.outcomes[&key.id].0.body(0)],
-            ..SessionBody::default()
-        }
+/// The stored record of an id.
+pub(super) fn record_of(outcome: Remembered) -> SessionBody {
+    SessionBody {
+        outcomes: vec![outcome.body(0)],
+        ..SessionBody::default()
     }
 }
 
@@ -460,7 +465,7 @@ mod tests {
                     file.extend(table.take_changed());
                     table = RequestIds::default();
                     for (key, body) in &file {
-                        prop_assert!(body.iter().all(|body| table.restore(&key.encode(), body)));
+                        prop_assert!(body.iter().all(|body| table.restore(&key.encode(), &record_of(*body))));
                     }
                 }
                 prop_assert_eq!(table.count(), model.len() as u64);
@@ -493,7 +498,7 @@ mod tests {
                     file.extend(table.take_changed());
                     table = RequestIds::default();
                     for (key, body) in &file {
-                        prop_assert!(body.iter().all(|body| table.restore(&key.encode(), body)));
+                        prop_assert!(body.iter().all(|body| table.restore(&key.encode(), &record_of(*body))));
                     }
                 }
                 prop_assert_eq!(table.count(), model.len() as u64);
