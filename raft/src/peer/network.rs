@@ -160,7 +160,7 @@ impl Sender {
         let reply = {
             let _bulk = slot.is_bulk().then(|| self.cadence.count_bulk());
             // openraft purges nothing that a stream has yet to send, so a slow member could fill the disk.
-            let fills_wal = || last <= self.cell.position().0 && self.log.fill() > 1.0;
+            let fills_wal = || last <= self.cell.position().0 && self.log.is_overfull();
             slot.link()
                 .wait_after_delivery(reply, self.reply_timeout, fills_wal)
                 .await

@@ -22,6 +22,16 @@ const TRIM_BYTES_MIN: u64 = 256 << 10;
 const TRIM_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Group {
+    /// The entries and bytes of this replica's log, if it keeps that log for a copy to another replica.
+    pub fn log_kept_for_copy(&self) -> Option<(u64, u64)> {
+        if !self.raft_host().transfers().is_bringing(self.id().0) {
+            return None;
+        }
+        let log = self.log();
+        let (first, last) = (log.first_index()?, log.last_index()?);
+        Some(((last + 1).saturating_sub(first), log.live_bytes()))
+    }
+
     /// Purges the checkpointed entries before the newest `kept_percent` of the log's bytes. A leader keeps what a member
     /// lacks. A hibernating replica keeps only its last entry, so that it is woken once.
     pub fn trim_log(&self, kept_percent: u64) -> BoxFuture<'_, Result<(), ProposeError>> {

@@ -3,7 +3,7 @@
 //! The log is purged behind each snapshot that openraft has taken. A replica that was sent a state goes on with the log behind
 //! that state: were it purged meanwhile, the whole state would be sent again, and under load again and again. So a snapshot
 //! that is due only for its policy waits until none is being sent, and for a moment after one has arrived. It waits no longer
-//! once the group has made the host's log too long, or somebody asks for the snapshot itself.
+//! once the group has made the host's log too long without being [exempt](LogHub::exempt), or somebody asks for the snapshot itself.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -121,6 +121,13 @@ mod tests {
         };
         assert!(!is_over(busy).await, "its log is still needed");
         assert!(is_over(idle).await);
+
+        for index in 29..=100 {
+            append(&hub.group(busy), index).await;
+        }
+        assert!(is_over(busy).await);
+        hub.exempt([busy].into());
+        assert!(!is_over(busy).await, "an exempt log may exceed the limit");
         hub.close();
     }
 }

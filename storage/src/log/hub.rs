@@ -1,5 +1,6 @@
 //! The log's handle for the whole host: its groups, its figures, its end.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -157,12 +158,19 @@ impl LogHub {
     /// The groups whose entries hold the oldest segments while the log is above its limit, sorted.
     /// Purge them, or the log grows on.
     pub fn pinning_groups(&self) -> Vec<LogGroup> {
-        self.hub
-            .lock()
-            .segments
-            .pinning(self.live_bytes_max)
-            .into_iter()
-            .collect()
+        self.hub.lock().pinning(self.live_bytes_max)
+    }
+
+    /// Replaces the groups whose entries do not count towards [`LogOptions::live_bytes_max`]. The log may grow by twice
+    /// their bytes, which the caller must bound.
+    pub fn exempt(&self, groups: BTreeSet<LogGroup>) {
+        self.hub.lock().exempt = groups;
+    }
+
+    /// Whether the live entries of the groups that are not [exempt](Self::exempt) exceed the limit.
+    pub fn is_overfull(&self) -> bool {
+        let state = self.hub.lock();
+        state.segments.live_bytes() - state.exempt_bytes() > self.live_bytes_max
     }
 
     /// The groups with live entries in any segment but the newest, sorted. Purging them frees those segments.
@@ -225,7 +233,7 @@ impl LogHub {
             live_bytes: state.segments.live_bytes(),
             commits: state.commits,
             segments: state.segments.count(),
-            pinning_groups: state.segments.pinning(self.live_bytes_max).len(),
+            pinning_groups: state.pinning(self.live_bytes_max).len(),
             queued: state.queued(),
             cached_bytes: state.cached_bytes(),
         }

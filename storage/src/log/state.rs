@@ -7,7 +7,7 @@
 //!
 //! Nothing here waits for the disk; the lock around it is never held across I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,6 +25,8 @@ use super::segments::Segments;
 pub(super) struct LogState {
     pub(super) groups: BTreeMap<LogGroup, GroupIndex>,
     pub(super) segments: Segments,
+    /// See [`super::LogHub::exempt`].
+    pub(super) exempt: BTreeSet<LogGroup>,
     /// For reads. Taken away when the writer ends, so that the files are closed with it.
     pub(super) files: Option<Arc<LogFiles>>,
     /// Each group's durable vote, as (ordinal, CRC-32C), for the guard.
@@ -108,6 +110,7 @@ impl LogState {
         LogState {
             groups,
             segments,
+            exempt: BTreeSet::new(),
             files: Some(files),
             durable_votes,
             flushed_sequence,
@@ -123,6 +126,22 @@ impl LogState {
             drained_sequence: flushed_sequence + 1,
             fault: None,
         }
+    }
+
+    /// Bytes of the live entries of exempt groups.
+    pub(super) fn exempt_bytes(&self) -> u64 {
+        self.exempt
+            .iter()
+            .map(|group| self.segments.live_bytes_of(*group))
+            .sum()
+    }
+
+    /// The groups to purge. Exempt entries count twice, since the log is rewritten only once half of it is dead.
+    pub(super) fn pinning(&self, live_bytes_max: u64) -> Vec<LogGroup> {
+        let pinning = self
+            .segments
+            .pinning(live_bytes_max.saturating_add(2 * self.exempt_bytes()));
+        pinning.difference(&self.exempt).copied().collect()
     }
 
     /// Err when the log takes no operations.

@@ -296,7 +296,7 @@ pub struct LogConfig {
     /// Purged WAL segments kept for recycling, which makes commits cheaper. They are deleted at startup,
     /// when disk space is low, and down to one when they stay unused.
     pub spare_segments_max: u64,
-    /// Above this many live bytes the groups that pin the oldest segments are checkpointed and purged.
+    /// Above this many live bytes the groups that pin the oldest segments are checkpointed and purged, copies aside.
     pub live_bytes_max: u64,
     /// Memory for recent log entries, not counting those that are not yet durable.
     pub tail_bytes: u64,

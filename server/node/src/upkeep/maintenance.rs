@@ -214,6 +214,7 @@ pub(super) async fn file_failed(host: &Host, replicas: &Replicas, local: &LocalS
 pub(crate) async fn keep_log_short(host: Host) {
     loop {
         tokio::time::sleep(LOOK_PAUSE * 10).await;
+        super::wal::exempt_copied_logs(&host);
         let pinning = match host.space().own().0.is_scarce(&host.config().storage) {
             true => host.log().groups_in_full_segments(),
             false => host.log().pinning_groups(),

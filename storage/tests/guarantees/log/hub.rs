@@ -345,6 +345,30 @@ fn groups_that_hold_a_large_log_are_named() {
 }
 
 #[test]
+fn an_exempt_log_outlasts_the_writes_of_others_in_bounded_space() {
+    let (hub, mut writer) = open_small(&SimDisk::new(1));
+    let (copied, busy) = (hub.group(LogGroup(3)), hub.group(LogGroup(4)));
+    hub.exempt([copied.id()].into());
+    copied.append(entries(1..600, 3), ignore());
+    drive(&mut writer);
+    assert!(hub.fill() > 2.0 && !hub.is_overfull());
+    for round in 1..=400 {
+        busy.append(entries(round * 10..round * 10 + 10, 4), ignore());
+        busy.purge(round * 10, Bytes::new(), ignore());
+        drive(&mut writer);
+        assert!(hub.pinning_groups().is_empty(), "{:?}", hub.stats());
+        assert!(hub.stats().bytes < 3 * copied.live_bytes(), "{:?}", hub.stats());
+    }
+    assert_eq!(all(&copied), entries(1..600, 3));
+
+    busy.append(entries(4_010..6_000, 4), ignore());
+    drive(&mut writer);
+    assert!(hub.is_overfull());
+    hub.exempt([].into());
+    assert!(hub.pinning_groups().contains(&copied.id()));
+}
+
+#[test]
 fn the_guard_is_written_at_most_every_interval_and_at_once_for_a_vote() {
     let disk = SimDisk::new(1);
     let clock = Arc::new(ManualClock::at(1000));
