@@ -23,6 +23,7 @@ const PROFILE: &str = "mutant";
 const SHORT_SCHEDULES: u64 = 100;
 const SCRIPT_SCHEDULES: u64 = 10;
 const STORAGE_TESTS: &str = "--package storage --features seeded-bugs --test guarantees";
+const RAFT_TESTS: &str = "--package raft --features seeded-bugs --lib";
 
 /// A way to look for a bug.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +46,8 @@ enum Recipe {
     Search,
     /// The storage crate's tests whose names contain this.
     StorageTests(&'static str),
+    /// The raft crate's tests whose names contain this.
+    RaftTests(&'static str),
     /// The cluster tests whose names contain this.
     ClusterTests(&'static str),
     /// A run against real processes.
@@ -123,7 +126,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 119] = [
+const MUTANTS: [Mutant; 121] = [
     of(
         "B1",
         &[
@@ -346,6 +349,8 @@ const MUTANTS: [Mutant; 119] = [
     of("B178", &[Recipe::Script("entities-take-their-shards")]),
     of("B179", &[Recipe::ClusterTests("own_shards::an_idle_entity")]),
     of("B180", &[Recipe::Entities]),
+    of("B185", &[Recipe::RaftTests("a_takeover_installs")]),
+    of("B186", &[Recipe::RaftTests("only_applied_entries_are_relayed")]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {
@@ -473,6 +478,7 @@ impl Hunting {
                 Recipe::StorageTests(tests) => {
                     run_tests(&mut hunt, STORAGE_TESTS, tests, ["storage", tests])?
                 }
+                Recipe::RaftTests(tests) => run_tests(&mut hunt, RAFT_TESTS, tests, ["raft", tests])?,
                 Recipe::ClusterTests(tests) => {
                     run_tests(
                         &mut hunt,

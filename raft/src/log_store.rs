@@ -67,7 +67,7 @@ impl Told {
     }
 
     /// Panics, in release builds too, rather than let a deposed leader be followed again.
-    fn note_vote(&self, vote: Vote) {
+    pub(crate) fn note_vote(&self, vote: Vote) {
         let before = self.lock().vote.replace(vote);
         assert!(
             before.is_none_or(|before| before.leader_id().term <= vote.leader_id().term),
@@ -84,6 +84,11 @@ impl Told {
         );
         let mut last = self.lock();
         last.membership = last.membership.min(last_kept);
+    }
+
+    /// The highest vote that was granted. All that is applied was committed under it, or under an earlier one.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.lock().vote
     }
 
     /// Whether the highest vote that was granted is this leader's.

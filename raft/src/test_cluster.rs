@@ -2,23 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join;
+use futures_util::{StreamExt, stream};
 use placement::{HostId, ReplicaId, ShardId};
 use storage::shard::encode_batch;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Server;
 
 use crate::config::RaftOptions;
 use crate::conformance::{Stores, test_env};
 use crate::env::{Connecting, Connector, Env, IoStream};
 use crate::group::Group;
 use crate::host::{HostIdentity, RaftHost, StartGroup};
-use crate::peer::serve_peer;
+use crate::peer::{PeerService, serve_peer};
 
 const GROUP: ShardId = ShardId(1);
 const HOSTS: u64 = 3;
@@ -41,6 +44,7 @@ struct Net {
     /// The host to which bytes only trickle.
     slow: Arc<Mutex<Option<String>>>,
     held: watch::Sender<Option<Direction>>,
+    carries_snapshots: Arc<AtomicBool>,
 }
 
 impl Net {
@@ -125,6 +129,17 @@ impl Connector for Way {
             });
             Ok(Box::new(near) as Box<dyn IoStream>)
         })
+    }
+
+    fn connect_for_snapshot(&self, address: String) -> Connecting {
+        let peer = self.net.peers.lock().unwrap().get(&address).cloned();
+        let Some(peer) = peer.filter(|_| self.net.carries_snapshots.load(Ordering::Relaxed)) else {
+            return self.connect(address);
+        };
+        let (near, far) = duplex(1 << 20);
+        let incoming = stream::iter([io::Result::Ok(far)]).chain(stream::pending());
+        tokio::spawn(Server::builder().serve_with_incoming(PeerService::server(peer.host), incoming));
+        Box::pin(async { Ok(Box::new(near) as Box<dyn IoStream>) })
     }
 }
 
@@ -292,6 +307,11 @@ impl Cluster {
     /// From now on each stream to this replica's host carries 100 kB a second.
     pub(crate) fn slow_down(&self, group: &Group) {
         *self.net.slow.lock().unwrap() = Some(group.raft_host().identity().host.to_string());
+    }
+
+    /// From now on snapshots arrive, untouched by the faults of this network.
+    pub(crate) fn carry_snapshots(&self) {
+        self.net.carries_snapshots.store(true, Ordering::Relaxed);
     }
 
     /// Established streams go on.

@@ -35,6 +35,7 @@ use crate::proto;
 use crate::proto::message::Body;
 use crate::proto::refusal::Kind;
 use crate::read::answer_read_index;
+use crate::snapshot::receive::copy_state;
 use crate::types::{TypeConfig, Vote};
 
 /// Replies waiting to be sent on one stream.
@@ -199,6 +200,9 @@ impl Incoming {
             Some(Body::Append(append)) => self.append(key, replica, append, to),
             Some(Body::Heartbeat(append)) => self.heartbeat(replica, append, to),
             Some(Body::Hibernate(order)) => to.send(self.hibernate(key, &replica, &order)),
+            Some(Body::CopyQuery(query)) => {
+                to.send(Body::CopyState(copy_state(&replica, message.from_replica, query)));
+            }
             Some(body) => {
                 let answering = answer(self.host.clone(), message.group, replica, body, to);
                 drop(self.host.env().spawn(answering));

@@ -12,7 +12,7 @@ pub(crate) mod link;
 mod message_tests;
 pub(crate) mod network;
 pub(crate) mod pipeline;
-mod route;
+pub(crate) mod route;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};

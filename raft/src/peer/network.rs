@@ -136,7 +136,7 @@ pub(crate) struct Sender {
     log: LogHub,
     keep_entries: u64,
     /// A snapshot between two of its rounds. Never locked: openraft wants a sender that is `Sync`.
-    under_way: Mutex<Option<send::UnderWay>>,
+    under_way: Mutex<Option<send::OpenCopy>>,
 }
 
 impl Sender {
@@ -276,7 +276,7 @@ fn unexpected(body: Body) -> RpcError {
     Unreachable::from_string(reason).into()
 }
 
-fn append_to_proto(request: &AppendEntriesRequest<TypeConfig>) -> proto::Append {
+pub(crate) fn append_to_proto(request: &AppendEntriesRequest<TypeConfig>) -> proto::Append {
     proto::Append {
         vote: Some(convert::vote_to_proto(&request.vote)),
         prev: request.prev_log_id.as_ref().map(convert::log_id_to_proto),
@@ -285,7 +285,7 @@ fn append_to_proto(request: &AppendEntriesRequest<TypeConfig>) -> proto::Append 
     }
 }
 
-fn append_result(body: Body) -> Result<AppendResult<TypeConfig>, RpcError> {
+pub(crate) fn append_result(body: Body) -> Result<AppendResult<TypeConfig>, RpcError> {
     use proto::append_reply::Result as Reply;
     let Body::AppendReply(reply) = body else {
         return Err(unexpected(body));
@@ -452,13 +452,15 @@ impl NetSnapshot<TypeConfig> for Sender {
             to: self.to,
             vote,
             cell: self.cell.clone(),
+            told: self.told.clone(),
             transfers: self.transfers.clone(),
             log: self.log.clone(),
             known: sent.meta.last_log_id,
             keep_entries: self.keep_entries,
+            outlives_term: false,
         };
         let under_way = self.under_way.get_mut().expect("it is never locked");
-        let sending = self.cadence.until_awake().then(|()| transfer.send(under_way));
+        let sending = self.cadence.until_awake().then(|()| transfer.bring(under_way));
         tokio::select! {
             sent = sending => sent,
             closed = cancel => Err(closed.into()),

@@ -65,7 +65,7 @@ impl Streams {
 }
 
 /// One sender's choice of stream.
-pub(super) struct Route {
+pub(crate) struct Route {
     peers: Peers,
     host: u64,
     streams: Arc<Streams>,
@@ -85,7 +85,7 @@ struct State {
 }
 
 impl Route {
-    pub(super) fn new(peers: Peers, host: u64) -> Self {
+    pub(crate) fn new(peers: Peers, host: u64) -> Self {
         Self {
             streams: peers.streams(host),
             peers,
@@ -96,7 +96,7 @@ impl Route {
     }
 
     /// Passes an append on once the sender is on the right stream for it.
-    pub(super) async fn admit(&self, append: Append) -> Append {
+    pub(crate) async fn admit(&self, append: Append) -> Append {
         if !append.entries.is_empty() {
             let wanted = self.choose(&append);
             while !self.try_change(wanted) {
@@ -114,7 +114,7 @@ impl Route {
     }
 
     /// Counts an append as in flight on the current stream.
-    pub(super) fn occupy(&self, append: &Append) -> Slot<'_> {
+    pub(crate) fn occupy(&self, append: &Append) -> Slot<'_> {
         let (mut state, bytes) = (self.lock(), entry_bytes(append));
         state.appends += 1;
         state.bytes += bytes;
@@ -179,7 +179,7 @@ impl Route {
 }
 
 /// An append in flight. It must be held until the reply has come or is no longer wanted.
-pub(super) struct Slot<'a> {
+pub(crate) struct Slot<'a> {
     route: &'a Route,
     purpose: Purpose,
     bytes: usize,
@@ -195,7 +195,7 @@ impl Slot<'_> {
         self.purpose == Purpose::CatchUp
     }
 
-    pub(super) fn link(&self) -> &Link {
+    pub(crate) fn link(&self) -> &Link {
         self.route.link(self.purpose)
     }
 }

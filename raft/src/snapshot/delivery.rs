@@ -220,9 +220,7 @@ impl Delivery {
         if message.is_end {
             self.is_installing = true;
             self.sending.ends();
-            self.extend_deadline(
-                INSTALL_TIMEOUT + Duration::from_secs(self.sending.sent_bytes() / INSTALL_BYTES_PER_S),
-            );
+            self.extend_deadline(install_timeout(self.sending.sent_bytes()));
         }
         Ok(())
     }
@@ -230,4 +228,8 @@ impl Delivery {
     fn extend_deadline(&mut self, timeout: Duration) {
         self.deadline = self.deadline.max(Instant::now() + timeout * self.timeout_factor);
     }
+}
+
+pub(super) fn install_timeout(snapshot_bytes: u64) -> Duration {
+    INSTALL_TIMEOUT + Duration::from_secs(snapshot_bytes / INSTALL_BYTES_PER_S)
 }

@@ -3,6 +3,10 @@
 //! The frames are written beside the replica's present state, and only a complete, verified import is handed to the group.
 //! An import is a task that outlives its connection. It takes each message once and in order, from the sender's latest
 //! connection, and acknowledges on all of them.
+//!
+//! A snapshot whose sender [outlives its term](super::takeover) is installed under the latest leader that either side knows of.
+//! That leader is no earlier than the one under which the state was committed, so its log has all of that state (Raft paper,
+//! section 5.4, Leader Completeness), and it could have sent the same snapshot.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,11 +15,13 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use openraft::errors::Fatal;
 use openraft::storage::Snapshot;
+use storage::seeded_bug;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
+use super::arrival::Arrival;
 use super::connection::cause_of;
 use super::delivery::PROGRESS_TIMEOUT;
 use super::pieces::Pieces;
@@ -25,11 +31,11 @@ use crate::env::Env;
 use crate::host::{RaftHost, Registered};
 use crate::machine::{Imported, MachineFault};
 use crate::proto::refusal::Kind;
-use crate::proto::{Refusal, SnapshotAck, SnapshotFrame, SnapshotHead, SnapshotReply};
+use crate::proto::{CopyQuery, CopyState, Refusal, SnapshotAck, SnapshotFrame, SnapshotHead, SnapshotReply};
 use crate::state_machine::{SnapshotContent, meta_of};
 use crate::types::{TypeConfig, Vote};
 
-/// How often an import without a connection checks that its sender still leads.
+/// How often an import that waits for a connection or for a leader looks at the vote.
 const VOTE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) type Frames = BoxStream<'static, Result<SnapshotFrame, Status>>;
@@ -46,6 +52,7 @@ struct Handle {
     vote: Vote,
     connections: mpsc::Sender<Frames>,
     acks: watch::Receiver<SnapshotAck>,
+    arrival: Option<Arrival>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +61,8 @@ enum ReceiveError {
     Disconnected(String),
     #[error("a newer snapshot replaces it")]
     Replaced,
+    #[error("there is no leader under which to install it")]
+    Leaderless,
     #[error("message {0} is missing")]
     Gap(u64),
     #[error("{}", .0.message())]
@@ -91,11 +100,13 @@ pub(crate) async fn receive(
     };
     let ((connections, reconnections), (progress, acks)) =
         (mpsc::channel(1), watch::channel(SnapshotAck::default()));
+    let arrival = head.outlives_term.then(|| Arrival::begin(head.from_replica));
     *replica.import.lock() = Some(Handle {
         copy_id: head.copy_id,
         vote,
         connections,
         acks: acks.clone(),
+        arrival: arrival.clone(),
     });
     let import = Import {
         env: host.env().clone(),
@@ -103,12 +114,32 @@ pub(crate) async fn receive(
         receiving,
         vote,
         mark,
+        arrival,
         frames,
         reconnections,
         progress,
     };
     drop(host.env().spawn(import.run(head.group)));
     Ok(WatchStream::new(acks).map(Ok).boxed())
+}
+
+/// Answers replica `from`, which asks about the latest copy to this one.
+pub(crate) fn copy_state(replica: &Registered, from: u64, query: CopyQuery) -> CopyState {
+    let arrival = replica
+        .import
+        .lock()
+        .as_ref()
+        .and_then(|known| known.arrival.clone());
+    // First, so that an installation which has ended shows in what is applied.
+    let state = arrival.map(|arrival| arrival.answer(from, query));
+    let committed = replica
+        .core
+        .see(|seen| seen.local_committed)
+        .max(replica.cell.position().0);
+    CopyState {
+        committed: committed.as_ref().map(convert::log_id_to_proto),
+        ..state.unwrap_or_default()
+    }
 }
 
 pub(crate) fn refuse(refusal: Refusal) -> Acks {
@@ -161,9 +192,12 @@ struct Import {
     env: Env,
     replica: Arc<Registered>,
     receiving: Receiving,
-    vote: Vote,
     /// The latest that the sender has named.
+    vote: Vote,
+    /// Likewise.
     mark: Mark,
+    /// `None` if the copy ends with its sender's term.
+    arrival: Option<Arrival>,
     frames: Frames,
     reconnections: mpsc::Receiver<Frames>,
     progress: watch::Sender<SnapshotAck>,
@@ -171,10 +205,14 @@ struct Import {
 
 impl Import {
     async fn run(self, group: u64) {
-        let progress = self.progress.clone();
+        let (progress, arrival) = (self.progress.clone(), self.arrival.clone());
         match self.install().await {
-            Ok(reply) => progress.send_modify(|ack| ack.reply = Some(reply)),
+            Ok(reply) => {
+                arrival.iter().for_each(Arrival::note_installed);
+                progress.send_modify(|ack| ack.reply = Some(reply));
+            }
             Err(error) => {
+                arrival.iter().for_each(Arrival::note_failure);
                 tracing::warn!(group, %error, "cannot receive a snapshot");
                 progress.send_modify(|ack| ack.error = error.to_string());
             }
@@ -194,8 +232,12 @@ impl Import {
                 stamp: self.mark.stamp,
             },
         };
+        let vote = match self.arrival {
+            Some(_) => latest_leader(&self.replica, self.vote).await?,
+            None => self.vote,
+        };
         let core = self.replica.core.running().await?;
-        let response = core.install_full_snapshot(self.vote, snapshot).await?;
+        let response = core.install_full_snapshot(vote, snapshot).await?;
         Ok(SnapshotReply {
             vote: Some(convert::vote_to_proto(&response.vote)),
             refusal: None,
@@ -211,7 +253,15 @@ impl Import {
             if let Some(later) = message.later.take() {
                 self.mark = Mark::from_proto(later)?;
             }
+            if let Some(arrival) = &self.arrival {
+                arrival.note_message(message.frame.len());
+                // Seeded bug B185: a state is installed under a leader from before its commit.
+                if let Some(vote) = message.vote.filter(|_| !seeded_bug::is_on("B185")) {
+                    self.vote = later_of(self.vote, convert::vote_from_proto(&vote));
+                }
+            }
             if message.is_end {
+                self.arrival.iter().for_each(Arrival::note_installing);
                 self.reconnections.close();
                 return Ok(self.env.background(move || sink.finish()).await?);
             }
@@ -254,11 +304,32 @@ impl Import {
 
     async fn reconnection(&mut self, cause: String) -> Result<Frames, ReceiveError> {
         let (began, vote) = (Instant::now(), self.vote);
-        while began.elapsed() < PROGRESS_TIMEOUT && !self.replica.core.see(|seen| seen.vote > vote) {
+        while began.elapsed() < PROGRESS_TIMEOUT
+            && (self.arrival.as_ref().is_some_and(Arrival::is_under_way)
+                || !self.replica.core.see(|seen| seen.vote > vote))
+        {
             if let Ok(frames) = timeout(VOTE_CHECK_INTERVAL, self.reconnections.recv()).await {
                 return frames.ok_or(ReceiveError::Replaced);
             }
         }
         Err(ReceiveError::Disconnected(cause))
     }
+}
+
+/// The later of the sender's vote and the replica's own, once that is an elected leader's.
+async fn latest_leader(replica: &Registered, senders: Vote) -> Result<Vote, ReceiveError> {
+    let began = Instant::now();
+    while began.elapsed() < PROGRESS_TIMEOUT && !replica.cell.closed.is_cancelled() {
+        let vote = replica.told.vote().map_or(senders, |own| later_of(senders, own));
+        if vote.is_committed() {
+            let is_another = vote.leader_id().node_id != replica.replica;
+            return is_another.then_some(vote).ok_or(ReceiveError::Leaderless);
+        }
+        sleep(VOTE_CHECK_INTERVAL).await;
+    }
+    Err(ReceiveError::Leaderless)
+}
+
+fn later_of(one: Vote, other: Vote) -> Vote {
+    if other > one { other } else { one }
 }

@@ -5,7 +5,7 @@
 //!
 //! A state that is written to meanwhile is followed from checkpoint to checkpoint ([`SnapshotSource::follow`]), so that little log
 //! is left behind it. openraft goes on with the log behind the snapshot that it named when it called, whatever arrived. So each
-//! round is a call of its own: one that ends at a later checkpoint fails and leaves its stream open ([`UnderWay`]), and openraft
+//! round is a call of its own: one that ends at a later checkpoint fails and leaves its stream open ([`OpenCopy`]), and openraft
 //! calls again with the later snapshot.
 //!
 //! What must hold: no call succeeds unless the state that arrived covers the snapshot that it named.
@@ -21,11 +21,12 @@ use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use storage::log::LogHub;
 use storage::seeded_bug;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 
 use super::connection::connect;
 use super::delivery::Delivery;
 use crate::convert::{self, Mark};
+use crate::log_store::Told;
 use crate::machine::{MachineFault, SnapshotSource};
 use crate::peer::Peers;
 use crate::proto;
@@ -46,18 +47,21 @@ pub(crate) struct Outgoing {
     pub(crate) to: u64,
     pub(crate) vote: Vote,
     pub(crate) cell: Arc<Cell>,
+    pub(crate) told: Arc<Told>,
     pub(crate) transfers: Transfers,
     pub(crate) log: LogHub,
     /// The last entry of the snapshot as openraft knows it: it goes on with the log behind that.
     pub(crate) known: Option<LogId>,
     /// Entries that stay in the log behind a snapshot.
     pub(crate) keep_entries: u64,
+    /// The receiver is known to install a snapshot under a later leader.
+    pub(crate) outlives_term: bool,
 }
 
-type SendError = StreamingError<TypeConfig>;
+pub(super) type SendError = StreamingError<TypeConfig>;
 
 /// A stream of frames that is open. Dropping it abandons the transfer.
-pub(crate) struct UnderWay {
+struct UnderWay {
     transfer: Arc<Transfer>,
     feed: Feed,
     reply: BoxFuture<'static, Result<proto::SnapshotReply, SendError>>,
@@ -93,37 +97,108 @@ enum Round {
     Last(Option<LogId>),
 }
 
+/// The rounds of a copy that are left. Dropping it abandons the transfer.
+#[derive(Default)]
+pub(crate) struct Rounds {
+    /// The round in progress, or the next one, which has not been polled.
+    round: Option<BoxFuture<'static, Result<Outcome, SendError>>>,
+    has_arrived: bool,
+}
+
+/// openraft's hold on a copy. Once it is dropped, the sender may [go on alone](super::takeover).
+pub(crate) type OpenCopy = OwnedMutexGuard<Rounds>;
+
+enum Outcome {
+    Next(BoxFuture<'static, Result<Self, SendError>>),
+    Arrived(Arrived),
+}
+
+/// The receiver's response, and the last entry of the state that it has got.
+type Arrived = (SnapshotResponse<TypeConfig>, Option<LogId>);
+
+impl Rounds {
+    pub(super) fn is_open(&self) -> bool {
+        self.round.is_some()
+    }
+
+    pub(super) fn has_arrived(&self) -> bool {
+        self.has_arrived
+    }
+
+    /// Sends a round; `None` if another follows. Cancelling loses no progress.
+    pub(super) async fn send_next(&mut self) -> Result<Option<Arrived>, SendError> {
+        let round = self.round.as_mut();
+        let outcome = round
+            .ok_or_else(|| NetworkError::from_string("the copy has ended"))?
+            .await;
+        self.round = None;
+        match outcome? {
+            Outcome::Next(round) => {
+                self.round = Some(round);
+                Ok(None)
+            }
+            Outcome::Arrived(arrived) => {
+                self.has_arrived = true;
+                Ok(Some(arrived))
+            }
+        }
+    }
+}
+
 impl Outgoing {
     /// Sends a round: the first, or the next of what an earlier call left `open`.
-    pub(crate) async fn send(
+    pub(super) async fn send(
         self,
-        open: &mut Option<UnderWay>,
+        open: &mut Option<OpenCopy>,
     ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
-        let UnderWay {
-            transfer,
-            feed,
-            mut reply,
-        } = match open.take() {
-            Some(under_way) => under_way,
-            None => self.begin().await?,
+        let rounds = match open {
+            Some(rounds) => rounds,
+            None => open.insert(self.open_copy().await?),
         };
-        let (reply, sent) = tokio::select! {
-            biased;
-            round = self.send_round(feed, &transfer) => match round? {
-                Round::Last(sent) => (reply.await?, sent),
-                Round::Overtaken(feed) => {
-                    *open = Some(UnderWay { transfer, feed, reply });
-                    return Err(NetworkError::from_string("it goes on with a later snapshot").into());
-                }
-            },
-            refused = &mut reply => (refused?, None),
-        };
-        let response = heed(reply, &transfer).await?;
-        self.transfers.failures().clear(self.group, self.host);
-        match sent >= self.known {
-            true => Ok(response),
-            false => Err(NetworkError::from_string("an earlier snapshot has arrived").into()),
+        let outcome = rounds.send_next().await;
+        open.take_if(|rounds| !rounds.is_open());
+        match outcome? {
+            Some((response, sent)) if sent >= self.known => Ok(response),
+            Some(_) => Err(NetworkError::from_string("an earlier snapshot has arrived").into()),
+            None => Err(NetworkError::from_string("it goes on with a later snapshot").into()),
         }
+    }
+
+    async fn open_copy(&self) -> Result<OpenCopy, SendError> {
+        let under_way = self.begin().await?;
+        let rounds = Arc::new(Mutex::new(Rounds {
+            round: Some(self.clone().round(under_way)),
+            has_arrived: false,
+        }));
+        let open = rounds.clone().lock_owned().await;
+        if self.outlives_term {
+            self.clone().spawn_escort(rounds);
+        }
+        Ok(open)
+    }
+
+    fn round(self, under_way: UnderWay) -> BoxFuture<'static, Result<Outcome, SendError>> {
+        Box::pin(async move {
+            let UnderWay {
+                transfer,
+                feed,
+                mut reply,
+            } = under_way;
+            let (reply, sent) = tokio::select! {
+                biased;
+                round = self.send_round(feed, &transfer) => match round? {
+                    Round::Last(sent) => (reply.await?, sent),
+                    Round::Overtaken(feed) => {
+                        let (transfer, outgoing) = (transfer.clone(), self.clone());
+                        return Ok(Outcome::Next(outgoing.round(UnderWay { transfer, feed, reply })));
+                    }
+                },
+                refused = &mut reply => (refused?, None),
+            };
+            let response = heed(reply, &transfer).await?;
+            self.transfers.failures().clear(self.group, self.host);
+            Ok(Outcome::Arrived((response, sent)))
+        })
     }
 
     /// Waits for its turn, and opens the stream.
@@ -223,6 +298,7 @@ impl Outgoing {
             mark: Some(self.mark_of(source)?.to_proto()),
             copy_id: self.peers.env().context.next_u64().max(1),
             resumes: false,
+            outlives_term: self.outlives_term,
         })
     }
 
@@ -232,6 +308,8 @@ impl Outgoing {
         let (mut feed, ()) = self.read(feed, |source| source.follow()).await?;
         let mark = self.mark_of(feed.source.as_ref())?;
         let mut later = Some(mark.to_proto());
+        // After the mark, so that all of the state was committed under this vote or an earlier one.
+        let mut vote = self.told.vote().as_ref().map(convert::vote_to_proto);
         transfer.note_size(feed.source.expected_bytes());
         while let Ok(room) = feed.frames.clone().reserve_owned().await {
             let next;
@@ -245,6 +323,7 @@ impl Outgoing {
                 frame,
                 is_end,
                 later: later.take(),
+                vote: vote.take(),
                 ..Default::default()
             });
             if is_end {

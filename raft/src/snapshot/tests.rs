@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use openraft::vote::RaftLeaderId;
 use prost::Message;
@@ -29,11 +30,11 @@ use crate::test_cluster::{Cluster, PATIENCE, options, until};
 use crate::types::{LeaderId, LogId, Position, Vote};
 use crate::{Machine, SnapshotCounts};
 
-const SHARD_BYTES: u64 = 1_000_000;
+pub(super) const SHARD_BYTES: u64 = 1_000_000;
 
 /// What a connection leads to.
 #[derive(Clone)]
-enum Far {
+pub(super) enum Far {
     Sound(PeerService),
     /// The connection breaks after a tenth of the shard.
     Breaking(PeerService),
@@ -100,8 +101,8 @@ impl Connector for Script {
     }
 }
 
-/// A transfer to replica 1 from the leader of `term`.
-fn outgoing(stores: &Stores, term: u64, script: Vec<Far>) -> Outgoing {
+/// An entry that writes [`SHARD_BYTES`].
+pub(super) fn filling() -> Bytes {
     let put = |key| {
         Operation::Put(Put {
             key: vec![key].into(),
@@ -122,9 +123,14 @@ fn outgoing(stores: &Stores, term: u64, script: Vec<Far>) -> Outgoing {
         .encode_to_vec()
         .into()
     });
+    encode_batch(1, mutations)
+}
+
+/// A transfer to replica 1 from the leader of `term`.
+pub(super) fn outgoing(stores: &Stores, term: u64, script: Vec<Far>) -> Outgoing {
     let (shard, applied) = (stores.shard(), Some(LogId::new(LeaderId::new(term, 2), 0)));
     shard
-        .apply(Position { term, index: 0 }, Some(&encode_batch(1, mutations)))
+        .apply(Position { term, index: 0 }, Some(&filling()))
         .unwrap();
     shard
         .capture(
@@ -163,10 +169,12 @@ fn outgoing(stores: &Stores, term: u64, script: Vec<Far>) -> Outgoing {
             crate::backlog::UnsavedBudget::new(u64::MAX),
         )
         .unwrap(),
+        told: Arc::default(),
         transfers: test_transfers(),
         log: stores.hub(),
         known: applied,
         keep_entries: 0,
+        outlives_term: false,
     }
 }
 
@@ -245,6 +253,22 @@ async fn an_interrupted_import_gives_way_to_a_later_leader_only() {
     of_term(1).send(&mut None).await.unwrap_err();
     assert_eq!(counts(&receiver).receiving, 1);
     assert_installs(of_term(3), &receiver).await;
+    receiver.end().await;
+}
+
+/// As when a deposed sender follows a later checkpoint, and the receiver has not heard of the new leader.
+#[tokio::test]
+async fn a_takeover_installs_under_no_leader_from_before_the_state() {
+    let (stores, (receiver, service)) = (Stores::new(), receiver().await);
+    let outgoing = Outgoing {
+        vote: Vote::new_committed(1, 2),
+        outlives_term: true,
+        ..outgoing(&stores, 3, vec![Far::Sound(service)])
+    };
+    let latest = Vote::new_committed(4, 3);
+    outgoing.told.note_vote(latest);
+    assert_installs(outgoing, &receiver).await;
+    assert_eq!(receiver.groups[0].registered().told.vote(), Some(latest));
     receiver.end().await;
 }
 

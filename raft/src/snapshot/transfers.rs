@@ -215,8 +215,21 @@ impl Transfers {
     /// A replica that is far behind gets more of the log. If that is kept for a snapshot's sake, it stays so.
     pub(super) fn keep_log(&self, group: u64) {
         if self.is_bringing(group) {
-            self.arrived().insert(group, self.uptime());
+            self.hold_log(group);
         }
+    }
+
+    /// Keeps the group's log for another [`CATCH_UP`].
+    pub(super) fn hold_log(&self, group: u64) {
+        self.arrived().insert(group, self.uptime());
+    }
+
+    /// Whether the receiver has acknowledged a part of the snapshot that is under way.
+    pub(super) fn has_delivered(&self, group: u64, to: u64) -> bool {
+        matches!(
+            self.progress(group, to),
+            Some(SnapshotProgress::Sending { bytes: 1.. } | SnapshotProgress::Installing { .. })
+        )
     }
 
     /// Whether a snapshot of the group has its turn, or has arrived so lately that its replica may still need the log behind it,
@@ -327,8 +340,13 @@ impl Transfer {
     }
 
     fn puts_off(&self) {
-        let now = self.transfers.shared.context.uptime();
-        self.transfers.arrived().insert(self.target.0, now);
+        self.transfers.hold_log(self.target.0);
+    }
+
+    /// A copy that began in an earlier term has come this far.
+    pub(super) fn note_awaited(&self, progress: SnapshotProgress) {
+        self.note(progress);
+        self.puts_off();
     }
 
     /// It was told to come again.
