@@ -6,10 +6,10 @@ use client::entity::detached::{self, Commit, Detached, Proven, Selection, Verdic
 use client::grpc::PageBudget;
 use client::proto::{self as wire, action::Act};
 use futures_util::{StreamExt, stream};
-use prost::Message;
 
 use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
+use crate::memory::page_values;
 use crate::proto::{
     CommitRequest, CommitResponse, KeyValue, Operation, Read, ReadRequest, ReadResponse, ReadResult, Write,
     operation, read, write,
@@ -63,7 +63,11 @@ async fn read_one(
             proof,
         })
     };
-    Ok(call.read(fetch, Message::encoded_len).await?.0)
+    let values = match &read.kind {
+        Some(read::Kind::Scan(scan)) if !scan.count_only => page_values(scan.limit),
+        _ => 1,
+    };
+    call.read_values(values, fetch).await
 }
 
 pub(crate) async fn commit(call: Call, request: CommitRequest) -> Result<CommitResponse, CallError> {

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use client::KeyRange;
 use client::proto::{self as wire, mutation, reply};
-use prost::Message;
 
 use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
@@ -31,7 +30,7 @@ pub(crate) async fn get(call: Call, request: GetRequest) -> Result<GetResponse, 
             revision: found.revision,
         })
     };
-    Ok(call.read(read, Message::encoded_len).await?.0)
+    call.read_values(1, read).await
 }
 
 pub(crate) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, CallError> {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use client::entity::{Entity, EntityError, EntityTransaction};
 use client::{Action, Client, KeyRange, MutationError, WatchError, WatchOptions};
 use godwit_plain::proto::store_client::StoreClient;
-use godwit_plain::proto::{EntityGetRequest, EntityScanRequest};
+use godwit_plain::proto::{
+    EntityGetRequest, EntityScanRequest, GetRequest, Read, ReadRequest, ScanRequest, read,
+};
 
 use crate::command_line::Shell;
 use crate::folds::{FOLDING, metric};
@@ -143,6 +145,57 @@ async fn reads_of_an_entity_have_room_before_they_have_an_answer() {
     .await;
     getting.abort();
     scanning.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plain_get_and_read_have_room_before_they_have_an_answer() {
+    let mut cluster = Cluster::processes(3);
+    let monitor = cluster.hosts[0].monitor();
+    cluster.launch().await;
+    cluster.client().await.put("k", "v").await.unwrap();
+    let address = format!("http://{}", cluster.hosts[0].address);
+    let mut getter = StoreClient::connect(address).await.unwrap();
+    let mut reader = getter.clone();
+    let get = GetRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    let scan = read::Kind::Scan(ScanRequest {
+        prefix: "k".into(),
+        ..Default::default()
+    });
+    let read = ReadRequest {
+        reads: vec![Read {
+            kind: Some(scan),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    eventually("the host reads", || async {
+        let answer = reader.clone().read(read.clone()).await;
+        answer.map(drop).map_err(|status| status.to_string())
+    })
+    .await;
+    cluster.hosts[1..].iter_mut().for_each(|host| host.kill());
+    let getting = tokio::spawn(async move {
+        loop {
+            drop(getter.get(get.clone()).await);
+        }
+    });
+    let reading = tokio::spawn(async move {
+        loop {
+            drop(reader.read(read.clone()).await);
+        }
+    });
+    until("both have reserved, and only a little", || {
+        let reserved =
+            |name: &str| name.starts_with("godwit_memory_reserved_bytes") && name.contains("response");
+        let mut samples = samples(&monitor).into_iter();
+        samples.any(|(name, bytes)| reserved(&name) && (270_000.0..300_000.0).contains(&bytes))
+    })
+    .await;
+    getting.abort();
+    reading.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]
