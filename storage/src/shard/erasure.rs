@@ -6,7 +6,8 @@
 //!
 //! Must hold: no revision that could be read before such an entry becomes unreadable by it, and no request id ends early.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use prost::Message;
@@ -16,6 +17,7 @@ use super::machine::State;
 use super::record::{Kind, seal};
 use super::staged::prefix_of_chunk;
 use super::store::ShardStore;
+use crate::slice::Slice;
 
 /// An erasure whose mark was dropped sets a later one.
 const MARKS_MAX: usize = 32;
@@ -58,6 +60,14 @@ pub enum Residue {
     None,
 }
 
+/// A search among the keys with a TTL, in slices. A key that comes or goes meanwhile may be found or not.
+pub struct TtlSearch {
+    store: ShardStore,
+    is_wanted: fn(&[u8]) -> bool,
+    next: Bytes,
+    found: Vec<Bytes>,
+}
+
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct ErasureMark {
     #[prost(fixed64, tag = "1")]
@@ -76,6 +86,24 @@ impl Erase {
     /// The log payload. Propose it only once cluster version 9 is active.
     pub fn payload(&self) -> Bytes {
         seal(Kind::Erase, b"", self)
+    }
+}
+
+impl TtlSearch {
+    /// Breaks with the wanted keys, in key order.
+    pub fn step(&mut self, slice: &mut Slice) -> ControlFlow<Vec<Bytes>> {
+        let (inner, start) = (self.store.shared.read(), self.next.clone());
+        for key in inner.state.expiries.keys_from(&start) {
+            if slice.is_spent() {
+                self.next = Bytes::copy_from_slice(key);
+                return ControlFlow::Continue(());
+            }
+            slice.visit(key.len());
+            if (self.is_wanted)(key) {
+                self.found.push(Bytes::copy_from_slice(key));
+            }
+        }
+        ControlFlow::Break(std::mem::take(&mut self.found))
     }
 }
 
@@ -121,12 +149,15 @@ impl State {
 
     /// False, and nothing is deleted, if a transaction has locked a chunk.
     fn delete_copies(&mut self, prefixes: &[Bytes]) -> bool {
-        if prefixes.is_empty() {
-            return true;
+        let mut chunks = BTreeSet::new();
+        for prefix in prefixes {
+            let within = self.expiries.chunks_with(prefix);
+            chunks.extend(
+                within
+                    .filter(|key| prefix_of_chunk(key) == Some(&prefix[..]))
+                    .cloned(),
+            );
         }
-        let is_abandoned =
-            |key: &[u8]| prefix_of_chunk(key).is_some_and(|own| prefixes.iter().any(|it| it == own));
-        let chunks = Vec::from_iter(self.expiries.keys().filter(|key| is_abandoned(key)).cloned());
         if chunks.iter().any(|key| self.blocks_write(key)) {
             return false;
         }
@@ -186,17 +217,24 @@ impl ShardStore {
         mark.map_or(Residue::Unmarked, |mark| state.residue(mark))
     }
 
-    /// The wanted keys among those with a TTL. Walks all of those.
-    pub fn expiring_keys(&self, is_wanted: fn(&[u8]) -> bool) -> Vec<Bytes> {
-        let state = &self.shared.read().state;
-        let keys = state.expiries.keys().filter(|key| is_wanted(key));
-        keys.map(|key| Bytes::copy_from_slice(key)).collect()
+    /// See [`TtlSearch`].
+    pub fn begin_ttl_search(&self, is_wanted: fn(&[u8]) -> bool) -> TtlSearch {
+        TtlSearch {
+            store: self.clone(),
+            is_wanted,
+            next: Bytes::new(),
+            found: Vec::new(),
+        }
     }
 
-    /// The number of chunks of each staged copy, by its prefix. Walks all keys with a TTL.
+    /// The number of chunks of each staged copy, by its prefix.
     pub fn staged_copies(&self) -> BTreeMap<Bytes, usize> {
         let (state, mut copies) = (&self.shared.read().state, BTreeMap::new());
-        for prefix in state.expiries.keys().filter_map(|key| prefix_of_chunk(key)) {
+        for prefix in state
+            .expiries
+            .chunks_with(&[])
+            .filter_map(|key| prefix_of_chunk(key))
+        {
             *copies.entry(Bytes::copy_from_slice(prefix)).or_default() += 1;
         }
         copies

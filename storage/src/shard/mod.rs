@@ -83,7 +83,7 @@ pub use command::{
 };
 pub use confine::LeaseUse;
 pub use entity::EntityWrite;
-pub use erasure::{Erase, Residue};
+pub use erasure::{Erase, Residue, TtlSearch};
 pub use file::OpenShardError;
 pub use lease::LeaseState;
 pub use lease_limits::{LEASE_RANGE_BYTES_MAX, LEASE_RANGES_MAX, LEASES_FORMER_DEFAULT, LEASES_UNLIMITED};

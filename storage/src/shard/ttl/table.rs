@@ -4,13 +4,15 @@
 //! segment with a time of its own, until it has no expiring keys. A checkpoint stores only those times.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use prost::Message;
 
 use crate::seeded_bug;
 use crate::shard::fingerprint::Fingerprint;
 use crate::shard::mvcc::key::Key;
+use crate::shard::staged::is_hidden;
+use crate::slice::guard;
 
 /// Memory of a key in both trees, whose nodes are two thirds full. The bytes of a long key are shared.
 const KEY_BYTES: usize = (size_of::<(Key, Expiry)>() + size_of::<(u64, Key)>()) * 3 / 2;
@@ -41,6 +43,8 @@ struct Segment {
     body: SegmentBody,
     by_key: BTreeMap<Key, Expiry>,
     by_deadline: BTreeSet<(u64, Key)>,
+    /// The keys that are chunks of staged keys.
+    chunks: BTreeSet<Key>,
 }
 
 /// The segments in key order. None in a shard without expiring keys, whose time is 0.
@@ -84,9 +88,20 @@ impl Expiries {
         self.0.get(self.index_of(key))?.by_key.get(key).copied()
     }
 
-    /// All keys that expire, in key order.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
-        self.0.iter().flat_map(|segment| segment.by_key.keys())
+    /// The keys that expire from `start` on, in key order.
+    pub(crate) fn keys_from<'a>(&'a self, start: &'a [u8]) -> impl Iterator<Item = &'a Key> {
+        let rest = (Included(start), Unbounded);
+        let segments = self.0.iter();
+        let keys = segments.flat_map(move |segment| segment.by_key.range::<[u8], _>(rest));
+        keys.map(|(key, _)| key).inspect(|_| guard::visit())
+    }
+
+    /// The chunks among them that begin with `prefix`, in key order.
+    pub(crate) fn chunks_with<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Key> {
+        let rest = (Included(prefix), Unbounded);
+        let segments = self.0.iter();
+        let keys = segments.flat_map(move |segment| segment.chunks.range::<[u8], _>(rest));
+        keys.take_while(move |key| key.starts_with(prefix))
     }
 
     /// Replaces a key's expiry with that of its new version.
@@ -103,11 +118,13 @@ impl Expiries {
             return;
         }
         if let Some((key, former)) = segment.by_key.remove_entry(key) {
+            segment.chunks.remove(&key);
             segment.by_deadline.remove(&(former.deadline_ms, key));
         }
         if let Some(expiry) = expiry {
             segment.by_key.insert(key.clone(), expiry);
             segment.by_deadline.insert((expiry.deadline_ms, key.clone()));
+            segment.chunks.extend(is_hidden(key).then(|| key.clone()));
         }
     }
 
@@ -164,6 +181,7 @@ impl Expiries {
             body: divided.body.clone(),
             by_key: divided.by_key.split_off(key),
             by_deadline: std::mem::take(&mut deadlines.halves[1]),
+            chunks: divided.chunks.split_off(key),
         };
         Self([first].into_iter().chain(self.0.drain(index + 1..)).collect())
     }

@@ -272,14 +272,15 @@ impl<'a> Waiting<'a> {
         if self.host.has_collections() && now < self.began + FIRST_CHUNK_TIME {
             return Err(Wait::Start);
         }
-        let tombstones = watch
-            .tombstones
-            .get_or_insert_with(|| store.expiring_keys(is_locator));
+        if watch.tombstones.is_none() {
+            watch.tombstones = Some(self.find_tombstones(local).await);
+        }
+        let tombstones = watch.tombstones.get_or_insert_default();
         let restore = self.restore_closing(tombstones);
         if !tombstones.is_empty() && now >= watch.paused_until {
             if restore.is_some() {
                 // No client may even read them, so they are left to expire.
-                let left = store.expiring_keys(is_locator);
+                let left = self.find_tombstones(local).await;
                 tombstones.retain(|key| left.binary_search(key).is_ok());
             }
             if restore.is_some() || !self.drop_tombstones(tombstones).await {
@@ -292,6 +293,13 @@ impl<'a> Waiting<'a> {
             true => Err(restore.map_or(Wait::RequestIds, Wait::Restore)),
             false => Ok(abandoned),
         }
+    }
+
+    /// The locators with a TTL, in key order.
+    async fn find_tombstones(&self, local: &LocalShard) -> Vec<Bytes> {
+        let mut search = local.store.begin_ttl_search(is_locator);
+        let account = self.host.shard_account(local.group.id());
+        self.host.sliced(&account, move |slice| search.step(slice)).await
     }
 
     /// The unfinished restore that has closed one of these keys.
