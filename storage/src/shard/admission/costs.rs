@@ -7,14 +7,14 @@ use godwit_etcdpb::request_op::Request;
 use godwit_etcdpb::{Command, RequestOp};
 
 use super::walks::Walk;
-use super::workload::Pending;
+use super::workload::{COMMAND_BYTES_MAX, Pending};
 use crate::shard::bounds;
-use crate::shard::command::{Act, Action, Mutation, Operand, Operation, Put};
+use crate::shard::command::{Act, Action, Mutation, Operand, Operation, Put, Scan};
 use crate::shard::intents::{Step, StepKind};
 use crate::shard::keyspace::{Interval, leases_of, versions_needed};
 use crate::shard::machine::State;
 use crate::shard::results::ITEM_BYTES;
-use crate::slice::KEYS_MAX;
+use crate::slice::guard::FLOOR_KEYS;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cost {
@@ -26,7 +26,7 @@ pub(super) struct Cost {
     pub(super) compared_bytes: u64,
     /// Keys and locks that are examined.
     pub(super) visits: u64,
-    /// The part of `visits` that are stored keys of native deletions and validations.
+    /// The part of `visits` that are keys of native ranges.
     pub(super) passed: usize,
     /// Ranges that the entry has locked so far.
     range_locks: u64,
@@ -41,6 +41,8 @@ pub(super) struct Estimate<'a> {
     pub(super) cost: Cost,
     /// Counting stops above this, which bounds the estimate's own work.
     pub(super) visits_max: u64,
+    /// How many more keys the scans of this mutation may be followed for.
+    pub(super) scan_keys_left: usize,
     /// The ranges of a keyspace, whose stored keys `cost` lacks.
     pub(super) walks: Vec<Walk>,
 }
@@ -55,6 +57,11 @@ pub(super) enum Use {
     /// The same at a past revision, where deleted keys may still be live.
     SelectPast(usize),
     Delete,
+}
+
+/// The keys of native ranges that fill an entry: a slice, unless tests have made that tiny.
+pub(super) fn passed_keys_max() -> usize {
+    crate::slice::keys_max().max(FLOOR_KEYS / 2)
 }
 
 impl Estimate<'_> {
@@ -127,7 +134,7 @@ impl Estimate<'_> {
         if let Some(part) = step.part() {
             self.items(part.reads.len());
             for read in &part.reads {
-                self.walk(&read.start, bounds::end(&read.end), Use::Select(0));
+                self.pass(&read.start, bounds::end(&read.end), Use::Select(0));
             }
             self.actions(&part.writes);
         }
@@ -154,16 +161,10 @@ impl Estimate<'_> {
                 Act::Put(put) => self.put(put),
                 Act::Delete(delete) => self.change(delete.return_previous.then_some(&delete.key)),
                 Act::Get(get) => self.read(&get.key),
-                Act::Scan(scan) => {
-                    self.walk(
-                        &scan.start,
-                        bounds::end(&scan.end),
-                        Use::Read(self.state.scan_limit(scan)),
-                    );
-                }
+                Act::Scan(scan) => self.scan(scan),
                 Act::DeleteRange(range) => {
                     self.check_locks(1);
-                    self.walk(&range.start, bounds::end(&range.end), Use::Delete);
+                    self.pass(&range.start, bounds::end(&range.end), Use::Delete);
                 }
             }
         }
@@ -221,7 +222,7 @@ impl Estimate<'_> {
             ([], _) => {}
             _ => {
                 let end = Interval::new(key, range_end).end().map(Bytes::copy_from_slice);
-                self.walk_pending(key, end.as_deref(), usage);
+                self.walk_pending(key, end.as_deref(), usage, usize::MAX);
                 let start = Bytes::copy_from_slice(key);
                 self.walks.push(Walk { start, end, usage });
             }
@@ -262,21 +263,39 @@ impl Estimate<'_> {
         self.cost.bytes += count as u64 * ITEM_BYTES;
     }
 
-    fn walk(&mut self, start: &[u8], end: Option<&[u8]>, usage: Use) {
-        // A scan's results need room, so it is followed to its end. Other ranges only fill the entry, which a slice does.
-        let (is_scan, before) = (matches!(usage, Use::Read(_)), self.cost.visits);
-        let keys_max = match is_scan {
-            true => self.visits_max as usize,
-            false => KEYS_MAX - self.cost.passed,
-        };
-        crate::slice::guard::allow(keys_max);
+    /// A range without results only fills the entry, which a slice of keys does.
+    fn pass(&mut self, start: &[u8], end: Option<&[u8]>, usage: Use) {
+        self.walk(
+            start,
+            end,
+            usage,
+            passed_keys_max().saturating_sub(self.cost.passed),
+        );
+    }
+
+    /// A scan's results need room. So each mutation has a slice of its own for them, beyond which the worst is assumed.
+    fn scan(&mut self, scan: &Scan) {
+        let (limit, end) = (self.state.scan_limit(scan), bounds::end(&scan.end));
+        self.scan_keys_left -= self.walk(&scan.start, end, Use::Read(limit), self.scan_keys_left);
+        if self.scan_keys_left == 0 {
+            let (limits, pairs) = (&self.state.limits, (limit as u64).min(self.visits_max) + 1);
+            self.cost.visits += pairs;
+            self.cost.bytes += pairs * ITEM_BYTES + limits.key_bytes_max;
+            self.cost.bytes += limits.transaction_bytes_max.min(COMMAND_BYTES_MAX);
+        }
+    }
+
+    /// Follows a native range for at most `keys_max` stored and pending keys, and returns their number.
+    fn walk(&mut self, start: &[u8], end: Option<&[u8]>, usage: Use, keys_max: usize) -> usize {
+        let before = self.cost.visits;
         let stored = self.state.keys.heads(start, end).take(keys_max);
         let stored =
             stored.map(|(key, head)| (key.len(), head.is_live().then_some(u64::from(head.value_len))));
         self.cost.walk(stored, usage, self.visits_max);
-        if !is_scan {
-            self.cost.passed += (self.cost.visits - before) as usize;
-        }
+        let left = keys_max - (self.cost.visits - before) as usize;
+        self.walk_pending(start, end, usage, left);
+        let passed = (self.cost.visits - before) as usize;
+        self.cost.passed += passed;
         // Folded keys are not looked up, so the worst is assumed. Validation does not visit them.
         if let (Some(base), Use::Read(_) | Use::Delete) = (self.state.keys.base(), usage) {
             let largest = (start.len(), Some(base.value_len_max.into()));
@@ -291,13 +310,14 @@ impl Estimate<'_> {
                 self.visits_max,
             );
         }
-        self.walk_pending(start, end, usage);
+        passed
     }
 
-    fn walk_pending(&mut self, start: &[u8], end: Option<&[u8]>, usage: Use) {
+    fn walk_pending(&mut self, start: &[u8], end: Option<&[u8]>, usage: Use, keys_max: usize) {
         let pending = self
             .pending
             .range(start, end)
+            .take(keys_max)
             .map(|(key, bytes)| (key.len(), Some(bytes)));
         self.cost.walk(pending, usage, self.visits_max);
     }

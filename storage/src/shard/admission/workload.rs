@@ -14,13 +14,13 @@ use godwit_etcdpb::request_op::Request;
 use godwit_etcdpb::{Command, RequestOp};
 use prost::Message;
 
-use super::costs::{Cost, Estimate};
+use super::costs::{Cost, Estimate, passed_keys_max};
 use super::walks::Walks;
 use crate::shard::command::Mutation;
 use crate::shard::keyspace::{Error, leaves};
 use crate::shard::machine::State;
 use crate::shard::{ShardStore, bounds};
-use crate::slice::{KEYS_MAX, Slice};
+use crate::slice::Slice;
 
 /// An entry ends with the request that reaches one of these.
 const ENTRY_BYTES: u64 = 16 << 20;
@@ -67,7 +67,7 @@ impl Workload {
     pub fn is_full(&self) -> bool {
         self.cost.bytes + self.cost.row_bytes >= ENTRY_BYTES
             || self.cost.visits >= ENTRY_VISITS
-            || self.cost.passed >= KEYS_MAX
+            || self.cost.passed >= passed_keys_max()
     }
 
     /// Adds a mutation that has passed [`Limits::check`](crate::shard::Limits::check), which bounds its own work.
@@ -134,6 +134,7 @@ impl Workload {
             written: &mut self.written,
             cost,
             visits_max,
+            scan_keys_left: passed_keys_max(),
             walks: Vec::new(),
         };
         add(&mut estimate);
@@ -208,6 +209,7 @@ pub(in crate::shard) fn estimate_read(state: &State, op: &RequestOp) -> Option<W
         written: &mut Vec::new(),
         cost: Cost::default(),
         visits_max: visits_max(state),
+        scan_keys_left: 0,
         walks: Vec::new(),
     };
     estimate.request(op);
