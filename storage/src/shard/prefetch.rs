@@ -78,13 +78,17 @@ fn returned(operation: &Operation) -> impl Iterator<Item = Returned<'_>> {
 }
 
 /// Both branches of a transaction, or the writes of a step's part.
-pub(super) fn acts_of(operation: &Operation) -> impl Iterator<Item = &Act> {
-    let lists: [&[Action]; 2] = match operation {
+fn lists_of(operation: &Operation) -> [&[Action]; 2] {
+    match operation {
         Operation::Transaction(transaction) => [&transaction.then, &transaction.otherwise],
         Operation::Step(step) => [step.part().map_or(&[], |part| &part.writes), &[]],
         _ => [&[], &[]],
-    };
-    lists
+    }
+}
+
+/// The actions of those lists.
+pub(super) fn acts_of(operation: &Operation) -> impl Iterator<Item = &Act> {
+    lists_of(operation)
         .into_iter()
         .flatten()
         .filter_map(|action| action.act.as_ref())
@@ -173,6 +177,9 @@ impl State {
             | Operation::KeepLease(_) => {}
         }
         acts_of(operation).for_each(|act| self.touch_act(act));
+        for list in lists_of(operation) {
+            self.range_keys(list);
+        }
     }
 
     /// A prepared deletion may have more keys than the limit allows by now.
@@ -195,16 +202,14 @@ impl State {
             },
             Act::Delete(delete) => self.touch(&delete.key),
             Act::Get(get) => self.touch(&get.key),
-            // Its keys are fetched as they are recorded.
-            Act::DeleteRange(range) if self.keys.lists.get(&range.target()).is_some() => {
-                if !self.is_in_entity(range) {
-                    self.touch_range(&act.keys(), self.limits.transaction_pairs_max as usize);
+            // The keys of other ranges are fetched as they are counted, and listed ones as they are recorded.
+            Act::DeleteRange(range) => {
+                if self.is_in_entity(range) && self.keys.lists.get(&range.target()).is_none() {
+                    self.touch_range(&act.keys(), usize::MAX);
                 }
             }
-            Act::DeleteRange(range) if self.is_in_entity(range) => self.touch_range(&act.keys(), usize::MAX),
             Act::Scan(_) if self.keys.lists.scans.is_some() => {}
             Act::Scan(scan) => self.touch_range(&act.keys(), self.scan_limit(scan)),
-            Act::DeleteRange(_) => self.touch_range(&act.keys(), self.limits.transaction_pairs_max as usize),
         }
     }
 

@@ -270,18 +270,18 @@ impl State {
         given.sum()
     }
 
-    /// The keys in the ranges that a list deletes: no more than one above what it may delete is counted of each.
-    fn range_keys(&self, actions: &[Action]) -> usize {
+    /// The keys in the ranges that a list deletes: no more than one above what it may delete is counted.
+    pub(super) fn range_keys(&self, actions: &[Action]) -> usize {
         let enough = number(self.limits.transaction_pairs_max).saturating_add(1);
-        let limited = ranges_deleted(actions).filter(|range| !self.is_in_entity(range));
-        let keys = limited.map(|range| {
+        let mut limited = ranges_deleted(actions)
+            .filter(|range| !self.is_in_entity(range))
+            .peekable();
+        if limited.peek().is_some() {
+            // The limit is less than a slice, but does not shrink with it.
             crate::slice::guard::allow(enough.saturating_mul(2));
-            self.keys
-                .live_range(&range.start, range.end())
-                .take(enough)
-                .count()
-        });
-        keys.fold(0, usize::saturating_add)
+        }
+        let keys = limited.flat_map(|range| self.keys.live_range(&range.start, range.end()));
+        keys.take(enough).count()
     }
 
     fn delete_range(&mut self, range: &DeleteRange, revision: u64) -> Acted {
