@@ -334,7 +334,7 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
         leases.restore(lease);
     }
     State {
-        leases,
+        leases: leases.into(),
         retention: Retention::restore(
             limits.retention_ms,
             checkpoint.floor,
@@ -347,14 +347,15 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
         append_floor: checkpoint.append_floor,
         rules: checkpoint.rules(),
         ttl_clock: checkpoint.ttl_clock.unwrap_or_default(),
-        expiries: Expiries::restore(&checkpoint.ttl_segments),
+        expiries: Expiries::restore(&checkpoint.ttl_segments).into(),
         compacted: checkpoint.compacted,
         erasures: checkpoint.erasures.clone(),
         intents: checkpoint
             .intents
             .clone()
             .map(Intents::restore)
-            .unwrap_or_default(),
+            .unwrap_or_default()
+            .into(),
         revision: checkpoint.revision,
         clock_ms: checkpoint.clock_ms,
         applied: checkpoint.applied.as_ref().map(position),

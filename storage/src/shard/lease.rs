@@ -16,7 +16,7 @@ use super::bounds;
 use super::command::{GrantLease, KeepLease};
 use super::extent::{Extent, Span};
 use super::fingerprint::Fingerprint;
-use super::lease_limits::bytes as extent_bytes;
+use super::lease_limits::{RANGE_BYTES, bytes as extent_bytes};
 use super::limits::Limits;
 use super::machine::{Refusal, ShardRange};
 use super::mvcc::key::Key;
@@ -330,6 +330,11 @@ impl Leases {
 
     pub(crate) fn count(&self) -> u64 {
         self.by_id.len() as u64
+    }
+
+    /// About how many leases, attached keys and ranges there are.
+    pub(crate) fn items(&self) -> usize {
+        self.by_id.len() + self.of_key.len() + self.range_bytes / RANGE_BYTES
     }
 
     pub(crate) fn states(&self) -> impl Iterator<Item = LeaseState> {

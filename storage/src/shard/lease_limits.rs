@@ -18,7 +18,7 @@ pub const LEASE_RANGE_BYTES_MAX: usize = 8 << 20;
 /// A lease may always have this much, so that one user's long ranges cannot lock out the others.
 const GUARANTEED_RANGE_BYTES: usize = 512;
 /// Memory of a range beside its bounds, roughly.
-const RANGE_BYTES: usize = 128;
+pub(super) const RANGE_BYTES: usize = 128;
 
 /// The value of [`Limits::leases_max`] that leaves the limit to the leader's memory.
 pub const LEASES_UNLIMITED: u64 = u32::MAX as u64;

@@ -21,6 +21,7 @@ use super::command::{
     Action, Batch, Compact, CompareAndSet, Delete, EndedLease, Expectation, GrantLease, KeepLease, Mutation,
     NewGroup, Operation, Put, RevokeLease, Transaction,
 };
+use super::copy_on_write::CopyOnWrite;
 use super::entity::EntityWrite;
 use super::erasure::ErasureMark;
 use super::fingerprint::Fingerprint;
@@ -198,12 +199,12 @@ pub(crate) struct State {
     pub(crate) limits: Limits,
     pub(crate) rules: Rules,
     pub(crate) keys: KeyIndex,
-    pub(crate) sessions: Sessions,
-    pub(crate) request_ids: RequestIds,
-    pub(crate) leases: Leases,
-    pub(crate) expiries: Expiries,
+    pub(crate) sessions: CopyOnWrite<Sessions>,
+    pub(crate) request_ids: CopyOnWrite<RequestIds>,
+    pub(crate) leases: CopyOnWrite<Leases>,
+    pub(crate) expiries: CopyOnWrite<Expiries>,
     pub(crate) ttl_clock: Clock,
-    pub(crate) intents: Intents,
+    pub(crate) intents: CopyOnWrite<Intents>,
     pub(crate) retention: Retention,
     /// The oldest first.
     pub(crate) erasures: Vec<ErasureMark>,
@@ -323,7 +324,8 @@ pub(super) fn begin_batch(state: &mut State, at: Position, batch: &Batch) {
         state.apply_stamp(stamp, at.term);
         state.map_version_min = state.map_version_min.max(stamp.map_version_min);
     }
-    state.request_ids.expire(state.request_clock_ms());
+    let now_ms = state.request_clock_ms();
+    state.request_ids.expire(now_ms);
     state.intents.is_enabled |= batch.enables_steps;
     let is_outdated = |mutation: &Mutation| (1..state.range.r#gen).contains(&mutation.r#gen);
     if batch.mutations.iter().flatten().any(is_outdated) {
@@ -364,12 +366,12 @@ impl State {
             limits,
             rules: Rules::V5,
             keys: KeyIndex::default(),
-            sessions: Sessions::default(),
-            request_ids: RequestIds::default(),
-            leases: Leases::default(),
-            expiries: Expiries::default(),
+            sessions: CopyOnWrite::default(),
+            request_ids: CopyOnWrite::default(),
+            leases: CopyOnWrite::default(),
+            expiries: CopyOnWrite::default(),
             ttl_clock: Clock::default(),
-            intents: Intents::default(),
+            intents: CopyOnWrite::default(),
             retention: Retention::new(limits.retention_ms),
             erasures: Vec::new(),
             fresh: FreshRows::default(),
@@ -661,8 +663,8 @@ impl State {
             if let Some(unpacked) = unpacked {
                 self.write_unpacked(unpacked);
             }
-            self.request_ids
-                .import(&entity.request_ids, self.request_clock_ms());
+            let now_ms = self.request_clock_ms();
+            self.request_ids.import(&entity.request_ids, now_ms);
             self.raise_append_floor(super::request_ids::carried_floor(&entity.request_ids));
         }
         outcome
@@ -905,8 +907,8 @@ impl State {
         };
         // The next attempt carries the same request id.
         if effect != Effect::Conflict {
-            self.request_ids
-                .remember(self.request_id_of(mutation), self.request_clock_ms(), remembered);
+            let (id, now_ms) = (self.request_id_of(mutation), self.request_clock_ms());
+            self.request_ids.remember(id, now_ms, remembered);
         }
         let outcomes_max = self.limits.outcomes_max;
         self.sessions

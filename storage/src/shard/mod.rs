@@ -39,6 +39,7 @@ pub mod checkpoint;
 pub mod command;
 mod confine;
 mod copy;
+mod copy_on_write;
 mod entity;
 mod erasure;
 mod evicted;

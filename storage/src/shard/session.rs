@@ -24,6 +24,7 @@ use super::limits::Limits;
 use super::record::{OutcomeBody, SessionBody};
 use super::session_order::{Owner, SessionOrder};
 use crate::seeded_bug;
+use crate::slice::KEYS_MAX;
 
 /// Tombstones for each session of the limit: by default 17,000 new sessions a second on one shard.
 const EVICTED_PER_SESSION_MAX: u64 = 256;
@@ -244,6 +245,12 @@ impl Sessions {
     /// How many records there are: open sessions and tombstones.
     pub(crate) fn count(&self) -> u64 {
         self.open_count() + self.evicted.count()
+    }
+
+    /// The records and their outcomes. Above a slice it may count too few.
+    pub(crate) fn items(&self) -> usize {
+        let outcomes = self.open.values().take(KEYS_MAX).map(|it| it.outcomes.len());
+        self.count() as usize + outcomes.sum::<usize>()
     }
 
     pub(crate) fn open_count(&self) -> u64 {

@@ -245,8 +245,8 @@ pub(crate) struct Inner {
     pub(crate) importing: bool,
     /// A sliced entry has begun, and the state is that of no position in the log.
     pub(super) is_amid_entry: bool,
-    /// That entry is a split. Nothing is swept meanwhile.
-    pub(super) is_dividing: bool,
+    /// That entry is a split or a merge. Nothing is swept meanwhile.
+    pub(super) is_resharding: bool,
     /// What is held for replicas that do not exist yet.
     pub(crate) heirs: Vec<Arc<Heir>>,
     /// What the next entry absorbs.
@@ -648,7 +648,7 @@ impl Inner {
             activity: Activity::Idle,
             importing: false,
             is_amid_entry: false,
-            is_dividing: false,
+            is_resharding: false,
             heirs: Vec::new(),
             dowry: None,
             staged: None,

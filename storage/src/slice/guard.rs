@@ -2,7 +2,8 @@
 //!
 //! A step is one hold of a shard's lock, or all of one [`from_memory`](crate::shard::from_memory). The collections count
 //! what is taken from them, so work that knows nothing of slices is checked too: the keys of the index, of its folded
-//! base and of a lease, the rows of the memtable after a revision, and each deletion that is recorded.
+//! base, of a lease and of the TTL table, the rows of the memtable after a revision, and each deletion that is recorded.
+//! A split or merge counts the tables that it copies.
 //!
 //! Puts and lookups are not counted, since a request names them. Nor is the sweep, which has its own batches. Other work
 //! with a bound of its own says so with `allow`.
@@ -35,13 +36,25 @@ pub(crate) fn allow(keys: usize) {
     }
 }
 
+/// Exempts what follows until the next lock is taken. The caller holds none, and is on no runtime's thread.
+#[inline]
+pub(crate) fn end_step() {
+    allow(usize::MAX);
+}
+
 /// Counts a key, and panics if it is one too many, so that the backtrace names the work.
 #[inline]
 pub(crate) fn visit() {
+    visit_many(1);
+}
+
+/// The same for a pass over a whole table.
+#[inline]
+pub(crate) fn visit_many(keys: usize) {
     if cfg!(debug_assertions)
         && let Some(keys_max) = SIMULATED_KEYS_MAX.get()
     {
-        VISITED.set(VISITED.get() + 1);
+        VISITED.set(VISITED.get() + keys);
         let visited = VISITED.get().saturating_sub(ALLOWED.get());
         assert!(
             visited <= FLOOR_KEYS || visited <= 2 * keys_max(),

@@ -80,6 +80,11 @@ impl Intents {
         self.locks.range_count()
     }
 
+    /// The number of parts, records and locks.
+    pub(in crate::shard) fn items(&self) -> usize {
+        self.parts.len() + self.records.len() + self.locks.count()
+    }
+
     pub(super) fn is_full_for(&self, id: &TxnId, rules: Rules) -> bool {
         self.room.is_full_for(id.owner, rules)
     }

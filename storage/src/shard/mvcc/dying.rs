@@ -234,6 +234,9 @@ impl DyingQueue {
 
     /// Takes in those of another queue, each in its place.
     pub(in crate::shard) fn absorb(&mut self, other: DyingQueue) {
+        if other.pieces.is_empty() {
+            return;
+        }
         let own = std::mem::take(self).into_versions();
         let (mut own, mut other) = (own.peekable(), other.into_versions().peekable());
         while let (Some(one), Some(another)) = (own.peek(), other.peek()) {

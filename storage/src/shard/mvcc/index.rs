@@ -22,6 +22,7 @@ use super::reach::Reach;
 use super::scan::ScanOrder;
 use super::tombstones::TombstoneRuns;
 use super::versions::Versions;
+use crate::shard::copy_on_write::CopyOnWrite;
 use crate::shard::fingerprint::Fingerprint;
 use crate::shard::record::Row;
 use crate::slice::guard;
@@ -74,7 +75,7 @@ pub(crate) struct KeyIndex {
     /// The number of `keys`, deleted ones included, and their memory.
     pub(super) resident: Amount,
     /// Ascending in `died_at`.
-    pub(super) dying: DyingQueue,
+    pub(in crate::shard) dying: CopyOnWrite<DyingQueue>,
     /// Also some that have left with a later version of their key.
     pub(super) dead: Dead,
     /// How many of `versions` are condemned.
@@ -237,17 +238,18 @@ impl KeyIndex {
         self.live_keys -= upper.live_keys;
         self.live_bytes -= upper.live_bytes;
         self.print_sum = self.print_sum.wrapping_sub(upper.print_sum);
-        upper.dying = self.dying.split_off(key);
+        upper.dying = self.dying.split_off(key).into();
         self.dead = std::mem::take(&mut divided.lower_dead);
         (self.condemned, upper.condemned) = (self.dead.amount().rows, upper.dead.amount().rows);
         upper
     }
 
-    /// Takes in the keys of another index, which all lie above these. Visits the old versions, and no key.
+    /// Takes in the keys of another index, which all lie above these. Visits no key, and the old versions only if `other`
+    /// has any.
     pub(crate) fn absorb(&mut self, mut other: KeyIndex) {
         self.tombstones = TombstoneRuns::default();
         self.keys.append(other.keys);
-        self.dying.absorb(other.dying);
+        self.dying.absorb(other.dying.into_inner());
         other.dead.take().for_each(|dead| self.dead.push(dead));
         self.condemned += other.condemned;
         self.resident += other.resident;

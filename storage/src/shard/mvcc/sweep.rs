@@ -118,7 +118,7 @@ impl ShardStore {
         let readable = inner.state.retention.floor().max(inner.state.compacted);
         if inner.copied_by.strong_count() > 0
             || inner.folding.is_running
-            || inner.is_dividing
+            || inner.is_resharding
             || inner.pins.limit(readable) < readable
         {
             return Sweep::Busy;
@@ -194,7 +194,7 @@ impl Inner {
 
     /// Takes about `rows_max` dead out of the index at most, and leaves `left_max`; false if there was nothing to do.
     fn sweep(&mut self, left_max: Amount, rows_max: u64) -> bool {
-        if self.copied_by.strong_count() > 0 || self.is_folded() || self.is_dividing {
+        if self.copied_by.strong_count() > 0 || self.is_folded() || self.is_resharding {
             return false;
         }
         let keys = &mut self.state.keys;

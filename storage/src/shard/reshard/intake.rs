@@ -145,10 +145,14 @@ impl Intake {
             let why = format!("(rows, versions, sum) {found:?} of {rows} rows with the sum {sum}");
             return Err(AbsorbError::Differs(why));
         }
-        // Cloning the source's index would take as long as it has keys.
+        // Cloning the source's index and memtable would take as long as they have keys. The tables are only shared.
         let own_keys = std::mem::take(&mut source.state.keys);
-        let state = source.state.clone();
-        source.state.keys = own_keys;
+        let own_rows = std::mem::take(&mut source.state.fresh);
+        let mut state = source.state.clone();
+        (source.state.keys, source.state.fresh) = (own_keys, own_rows);
+        drop(source);
+        // The target adopts this one as it is, and would copy it under its lock.
+        state.expiries = state.expiries.into_inner().into();
         Ok((State { keys, ..state }, bytes))
     }
 

@@ -9,13 +9,14 @@
 //! Sessions and leases are united: a mutation that was sent to either shard is known here. Revisions were counted apart,
 //! so the merged shard goes on after the greater of the two, and each part of the range keeps its own past (see
 //! `retention`). The rows are copied into the file before the entry is applied ([`ShardStore::prepare_absorb`]), most of
-//! them before the freeze (see `intake`). The entry itself changes memory only. After a crash they are copied again, so the
-//! frozen replica is needed until a checkpoint covers the entry.
+//! them before the freeze (see `intake`). The entry itself changes memory only (see `union`). After a crash they are copied
+//! again, so the frozen replica is needed until a checkpoint covers the entry.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::intake::Intake;
+use super::union::Union;
 use crate::failpoint;
 use crate::shard::checkpoint::CaptureError;
 use crate::shard::command::{decode_batch, is_merge_step};
@@ -97,7 +98,7 @@ impl From<OpenShardError> for AbsorbError {
 
 /// A frozen shard's state whose rows are in this replica's file.
 pub(in crate::shard) struct Dowry {
-    state: State,
+    pub(super) state: State,
     live_bytes: u64,
     shard: u64,
 }
@@ -235,7 +236,17 @@ impl Inner {
 
     /// Takes in what was made ready.
     pub(in crate::shard) fn absorb(&mut self) {
-        let Some(dowry) = self.dowry.take() else { return };
+        let Some(mut dowry) = self.dowry.take() else {
+            return;
+        };
+        let mut union = Union::of(&self.state);
+        union.absorb(&mut dowry.state);
+        self.absorb_united(dowry, &mut union);
+    }
+
+    /// The same, once `union` has taken the dowry's tables.
+    pub(super) fn absorb_united(&mut self, dowry: Dowry, union: &mut Union) {
+        union.install(&mut self.state);
         self.state.absorb(dowry.state);
         self.live_bytes += dowry.live_bytes;
         self.reclaimed = self.reclaimed.min(self.state.retention.floor());
@@ -301,27 +312,25 @@ impl State {
         Ok(())
     }
 
-    fn check_absorb(&self, absorb: &Absorb) -> Result<(), Refusal> {
+    pub(super) fn check_absorb(&self, absorb: &Absorb) -> Result<(), Refusal> {
         match absorb.r#gen == self.range.r#gen && !self.is_frozen {
             true => Ok(()),
             false => Err(Refusal::StaleRange),
         }
     }
 
+    /// Takes in what a [`Union`] has left.
     fn absorb(&mut self, other: State) {
         self.retention
             .absorb(&self.range.start, &other.range.start, &other.retention);
         self.rules = self.rules.max(other.rules);
         self.map_version_min = self.map_version_min.max(other.map_version_min);
         self.append_floor = self.append_floor.max(other.append_floor);
-        self.absorb_request_ids(&other);
         self.absorb_erasures(&other.erasures);
         self.keys.absorb(other.keys);
-        self.sessions.absorb(other.sessions);
-        self.expiries.absorb(other.expiries, &other.range.start);
+        self.expiries
+            .absorb(other.expiries.into_inner(), &other.range.start);
         self.ttl_clock.absorb(&other.ttl_clock);
-        self.intents.absorb(other.intents);
-        self.leases.absorb(&self.range, other.leases, &other.range);
         // Seeded bug B34: the merged shard goes on from its own revision, even if the other's was higher.
         if !crate::seeded_bug::is_on("B34") {
             self.revision = self.revision.max(other.revision);

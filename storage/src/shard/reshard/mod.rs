@@ -7,3 +7,4 @@ pub(super) mod merge;
 mod slice;
 pub(super) mod split;
 pub(super) mod stage;
+mod union;

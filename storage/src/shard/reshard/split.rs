@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use prost::Message;
 
-use super::division::Division;
+use super::division::{Division, Tables};
 use super::estate::Estate;
 use super::stage::Staged;
 use crate::disk::Disk;
@@ -340,17 +340,25 @@ impl State {
             r#gen: split.r#gen + 1,
         };
         self.range.r#gen = split.r#gen + 1;
+        let [lower, upper] = division
+            .tables
+            .get_or_insert_with(|| Tables::of(self).divide(&split.key));
+        std::mem::swap(&mut self.leases, &mut lower.leases);
+        std::mem::swap(&mut self.intents, &mut lower.intents);
         State {
             rules: self.rules,
             map_version_min: self.map_version_min,
             append_floor: self.append_floor,
             keys: self.keys.split_divided(&split.key, &mut division.index),
-            sessions: self.sessions.clone(),
-            request_ids: std::mem::take(&mut division.request_ids),
-            leases: self.leases.split_off(&split.key),
-            expiries: self.expiries.split_divided(&split.key, &mut division.deadlines),
+            sessions: std::mem::take(&mut upper.sessions),
+            request_ids: std::mem::take(&mut division.request_ids).into(),
+            leases: std::mem::take(&mut upper.leases),
+            expiries: self
+                .expiries
+                .split_divided(&split.key, &mut division.deadlines)
+                .into(),
             ttl_clock: self.ttl_clock,
-            intents: self.intents.split_off(&split.key),
+            intents: std::mem::take(&mut upper.intents),
             retention: self.retention.clone(),
             erasures: self.erasures.clone(),
             fresh: self.fresh.split_divided(&mut division.rows),

@@ -48,14 +48,16 @@ impl ShardStore {
             .any(|it| may_delete_many(it) || resolves(it) || scans(it))
             || ranges_read(batch).next().is_some()
             || batch.mutations.iter().flatten().any(is_staged);
-        if named <= keys_max() && batch.ended_leases.is_empty() && !has_ranges && batch.split.is_none() {
+        let reshards = batch.split.is_some() || batch.merge.is_some();
+        if named <= keys_max() && batch.ended_leases.is_empty() && !has_ranges && !reshards {
             return Ok(false);
         }
         self.shared.read_index_with(fetched, |inner| {
-            Ok(match &batch.split {
+            Ok(match (&batch.split, &batch.merge) {
                 _ if inner.state.is_frozen => false,
-                Some(split) => inner.is_long_split(split),
-                None => named > keys_max() || inner.state.visits_many(batch),
+                (Some(split), _) => inner.is_long_split(split),
+                (None, Some(step)) => inner.is_long_merge(step),
+                (None, None) => named > keys_max() || inner.state.visits_many(batch),
             })
         })
     }
@@ -69,6 +71,10 @@ impl ShardStore {
         let stepper = Stepper::default();
         if let Some(split) = batch.split.clone() {
             let work = self.clone().split_in_slices(stepper.clone(), at, batch, split);
+            return SlicedEntry::new(self, at, stepper, work);
+        }
+        if batch.merge.is_some() {
+            let work = self.clone().merge_in_slices(stepper.clone(), at, batch);
             return SlicedEntry::new(self, at, stepper, work);
         }
         let work = self.clone().apply_in_slices(stepper.clone(), at, batch, results);

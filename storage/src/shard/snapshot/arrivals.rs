@@ -101,8 +101,8 @@ impl Arrivals {
         self.record();
         let mut state = State {
             keys: self.keys,
-            sessions: self.sessions,
-            request_ids: self.request_ids,
+            sessions: self.sessions.into(),
+            request_ids: self.request_ids.into(),
             ..restore(checkpoint)
         };
         for (key, expiry) in self.expiring {
