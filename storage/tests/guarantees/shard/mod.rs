@@ -26,6 +26,7 @@ mod rewrite;
 mod scripts;
 mod scrub;
 mod sliced_entries;
+mod sliced_passes;
 mod sliced_reads;
 mod sliced_work;
 mod snapshot;

@@ -182,14 +182,14 @@ impl Rounds {
     }
 }
 
-fn empty(key: Bytes) -> Act {
+pub(super) fn empty(key: Bytes) -> Act {
     Act::Put(Put {
         key,
         ..Put::default()
     })
 }
 
-fn step(anchor: Bytes, kind: StepKind) -> Operation {
+pub(super) fn step(anchor: Bytes, kind: StepKind) -> Operation {
     Operation::Step(Box::new(Step {
         id: TxnId {
             anchor: anchor.clone(),
