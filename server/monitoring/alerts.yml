@@ -100,6 +100,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} holds 90% of its capacity."
           description: "Add a host, or raise capacity_bytes."
+      - alert: GodwitWorkPostponed
+        expr: godwit_alarms{kind="postponed"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A split, rewrite or fold on {{ $labels.instance }} waits for disk space."
+          description: "`godwit admin alarms` has the shard and the bytes. Add disk space or a host."
       - alert: GodwitRestoreUnfinished
         expr: max(godwit_alarms{kind="restoring"}) > 0
         for: 5m

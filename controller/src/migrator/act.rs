@@ -121,6 +121,9 @@ impl Migrator {
             if self.is_staging_merge(migration, &command).await {
                 return self.note_wait(migration.id, Wait::Staging);
             }
+            if let Some(wait) = self.space_wait(migration, &command).await {
+                return self.note_wait(migration.id, wait);
+            }
             self.forget_wait(migration.id);
             self.advance(migration, &command).await;
             return;

@@ -7,11 +7,12 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use godwit_control::proto::step_merge_order::Step;
 use godwit_control::proto::{
-    AbsorbedShard, SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply, StepMergeOrder,
-    Successor,
+    AbsorbedShard, RoomForSplitRequest, SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply,
+    StepMergeOrder, Successor,
 };
 use placement::{Command, HostId, HostState, MergeStep, Migration, MigrationState, ShardId, SplitPlan};
 
+use super::waits::Wait;
 use super::{Migrator, OrderError};
 
 /// How long a split waits for hosts that copy ahead, if the new shard can serve without them, and for a quorum that
@@ -74,6 +75,37 @@ impl Migrator {
         };
         let reply = self.term.control(host)?.split_shard(order).await;
         self.obeyed(host, reply)
+    }
+
+    /// The disk space that a split lacks, if `command` would start it. Afterwards it could neither be cancelled nor give
+    /// way to a repair.
+    pub(super) async fn space_wait(&self, migration: &Migration, command: &Command) -> Option<Wait> {
+        let starts = matches!(command, Command::Advance(step) if step.next == MigrationState::Splitting);
+        let (host, shortage) = starts.then(|| self.split_shortage(migration.shard))?.await?;
+        Some(Wait::Space { host, shortage })
+    }
+
+    /// A host that lacks the disk space to split its replica, with its words. One that does not answer has no say.
+    pub(crate) async fn split_shortage(&self, shard: ShardId) -> Option<(HostId, String)> {
+        let hosts = {
+            let state = self.term.state();
+            let hosts = state.shard(shard)?.replicas.values().map(|replica| replica.host);
+            Vec::from_iter(hosts.filter(|id| state.host(*id).is_some_and(|host| host.state == HostState::Up)))
+        };
+        let answers = join_all(hosts.into_iter().map(|host| self.shortage_on(host, shard))).await;
+        answers.into_iter().flatten().next()
+    }
+
+    async fn shortage_on(&self, host: HostId, shard: ShardId) -> Option<(HostId, String)> {
+        let request = RoomForSplitRequest {
+            cluster_id: self.term.hosts().cluster_id()?,
+            to_host: host.0,
+            shard_id: shard.0,
+        };
+        let mut control = self.term.control(host).ok()?;
+        let reply = tokio::time::timeout(self.observer.poll_timeout(host), control.room_for_split(request));
+        let shortage = reply.await.ok()?.ok()?.into_inner().shortage;
+        (!shortage.is_empty()).then_some((host, shortage))
     }
 
     async fn hosts_staging(

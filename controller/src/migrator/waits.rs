@@ -16,6 +16,8 @@ pub(super) enum Wait {
     Step(WaitReason),
     #[error("the rows of the absorbed shard to be copied ahead")]
     Staging,
+    #[error("room on host {}: {shortage}", host.0)]
+    Space { host: HostId, shortage: String },
     #[error("host {} to {task}{}", host.0, failure.as_ref().map(|it| format!(": {it}")).unwrap_or_default())]
     Order {
         host: HostId,

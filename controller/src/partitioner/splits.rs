@@ -191,7 +191,16 @@ impl Partitioner {
             if self.pending_splits() == 0 {
                 continue;
             }
-            let (keys, proposals): (Vec<_>, Vec<_>) = self.next_splits().into_iter().unzip();
+            let (mut keys, mut proposals) = (Vec::new(), Vec::new());
+            for (key, proposal) in self.next_splits() {
+                // As a proposal it would keep other splits waiting, and its shard from leaving the full host.
+                if self.migrator.split_shortage(proposal.shard).await.is_some() {
+                    lock(&self.splits).note_attempt(&key, None, self.term.now_ms());
+                } else {
+                    keys.push(key);
+                    proposals.push(proposal);
+                }
+            }
             for (key, response) in keys.into_iter().zip(self.migrator.propose_all(proposals).await) {
                 lock(&self.splits).note_attempt(&key, response, self.term.now_ms());
             }

@@ -34,6 +34,8 @@ pub(crate) struct HostScript {
     pub(crate) clock_ahead: Duration,
     pub(crate) cpu_wait: Duration,
     pub(crate) refusal: String,
+    /// Why it has no room for a split.
+    pub(crate) shortage: String,
     pub(crate) supported: Option<u32>,
     pub(crate) exceeds_share: bool,
     /// The replicas that failed a scrub that it led.
@@ -98,6 +100,10 @@ impl FakeHosts {
             "TakeWindow" => reply!(it: TakeWindowRequest => self.take_window(host, WindowId(it.window))),
             "AccessTotals" => reply!(_: AccessTotalsRequest => self.access_totals(host)),
             "SampledVisits" => reply!(_: SampledVisitsRequest => SampledVisitsReply::default()),
+            "RoomForSplit" => {
+                let shortage = own.shortage.clone();
+                reply!(_: RoomForSplitRequest => RoomForSplitReply { shortage })
+            }
             "MiddleKey" => reply!(_: MiddleKeyRequest => MiddleKeyReply { key: "m".into() }),
             "CreateReplica" => {
                 reply!(it: CreateReplicaOrder => order(it.order, it.shard_id, format!("r{} ", it.replica_id)))

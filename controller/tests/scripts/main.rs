@@ -9,9 +9,9 @@
 //! run DURATION
 //! host N [silent=BOOL] [delay=DURATION] [refuses=TEXT] [full=BOOL] [supports=VERSION] [lacks=SHARD]
 //!        [ahead=DURATION] [cpu_wait=DURATION] [rtt=ZONE/DURATION] [foreign=BOOL] [found_corrupt=REPLICA]
-//!        [exceeds_share=BOOL]
+//!        [exceeds_share=BOOL] [shortage=TEXT]
 //! shard N [leader=HOST] [bytes=N] [reads=ZONE/PER_SECOND]
-//! home SHARD HOST, collection NAME, join, pause ORIGIN, resume ORIGIN, factor N      an operator's entries
+//! home SHARD HOST, split SHARD KEY, collection NAME, join, pause ORIGIN, resume ORIGIN, factor N    an operator's entries
 //! validation [chooses=RULE]          the outcome of later trainings; without a rule they cannot start
 //! stamp DURATION                     an entry from a clock that is so far ahead
 //! status, waits, blockers, windows   what the controller and the archive show

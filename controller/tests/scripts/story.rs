@@ -161,6 +161,7 @@ impl Cluster {
                 "ahead" => host.clock_ahead = parse_duration(value)?,
                 "cpu_wait" => host.cpu_wait = parse_duration(value)?,
                 "refuses" => host.refusal = value.to_owned(),
+                "shortage" => host.shortage = value.to_owned(),
                 "supports" => host.supported = Some(value.parse()?),
                 "exceeds_share" => host.exceeds_share = value.parse()?,
                 "found_corrupt" => host.failed_scrubs.push(value.parse()?),
@@ -199,14 +200,19 @@ impl Cluster {
         let (now_ms, state) = (self.hosts.transcript.now_ms(), self.hosts.log.state());
         let (origin, reason) = (Origin::Manual, "scripted".to_owned());
         Ok(match name {
-            "home" => {
+            "home" | "split" => {
                 let shard = state
                     .shard(ShardId(next(args)?.parse()?))
                     .ok_or("no such shard")?;
-                let to = HostId(next(args)?.parse()?);
+                let kind = match (name, next(args)?) {
+                    ("home", host) => ProposalKind::Home {
+                        to: HostId(host.parse()?),
+                    },
+                    (_, key) => ProposalKind::Split { at: key.into() },
+                };
                 Command::Propose(Proposal {
                     shard: shard.id,
-                    kind: ProposalKind::Home { to },
+                    kind,
                     basis: shard.epoch,
                     origin,
                     expires_ms: now_ms + 60_000,

@@ -19,6 +19,7 @@ const TITLES = {
   SHARE: ({ total }) => `A tenant has its share of ${count(total, "host")}`,
   MOVES: ({ total }) => `${count(total, "shard")} failing to move`,
   CAPACITY: ({ total }) => `${count(total, "host")} at capacity`,
+  POSTPONED: ({ total }) => `${count(total, "job")} waiting for disk space`,
   SHARDCAP: () => "Shards are no longer split",
   REQUESTIDS: ({ total }) => `${count(total, "shard")} full of request ids`,
   SLOWDISK: ({ total }) => `${count(total, "disk")} stalled`,

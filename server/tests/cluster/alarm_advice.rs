@@ -40,6 +40,25 @@ async fn raising_the_capacity_and_the_cap_on_shards_resumes_splits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_split_waits_until_there_is_room_for_its_copy() {
+    let mut cluster = Cluster::start(1, 1).await;
+    let acknowledged = write_all(&cluster.client().await, &keys(16), &"v".repeat(65_536)).await;
+    let restart = |cluster: &mut Cluster, reserve: &str| {
+        cluster.hosts[0].kill();
+        cluster.hosts[0].settings = ["shards.bytes_max=700000", reserve].map(String::from).into();
+        cluster.hosts[0].start("");
+    };
+    restart(&mut cluster, "storage.free_bytes_min=1000TiB");
+    wait_for_alarm(&cluster, "POSTPONED").await;
+    wait_for_alarm(&cluster, "a split needs").await;
+    assert!(cluster.migrations().await.iter().all(|it| it.kind != "split"));
+    restart(&mut cluster, "storage.free_bytes_min=1MiB");
+    cluster.wait_until_settled(2).await;
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+    check_all(&cluster.client().await, &acknowledged).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_host_relieves_hosts_that_are_at_their_capacity() {
     let mut cluster = Cluster::start_with(3, 8, &["capacity_bytes=1MiB", "profiler.window_ms=1000"]).await;
     let client = cluster.client().await;

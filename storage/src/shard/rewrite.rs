@@ -143,6 +143,22 @@ impl ShardStore {
         self.shared.read().file_size()
     }
 
+    /// The store's own limits.
+    pub fn rewrite_limits(&self) -> RewriteLimits {
+        self.shared.rewrite
+    }
+
+    /// Whether [`Self::rewrite_if_sparser`] would rewrite the file.
+    pub fn is_sparser(&self, limits: RewriteLimits) -> io::Result<bool> {
+        Ok(self.is_sparse(self.file_size()?, limits))
+    }
+
+    /// About what a rewrite writes: the live records, and the table of a folded index in full pages.
+    pub fn rewrite_bytes(&self) -> u64 {
+        let inner = self.shared.read();
+        inner.live_bytes + inner.state.keys.table_bytes() / 2
+    }
+
     /// Whether a checkpoint would have to wait, as it does for all of a rewrite.
     pub fn is_file_busy(&self) -> bool {
         self.shared.try_file().is_none()

@@ -36,6 +36,7 @@ pub use profiling::accesses::AccessOf;
 pub use propose::ProposeFailure;
 pub(crate) use readiness::{Check, checks, strict_checks};
 pub(crate) use resources::descriptors::open_files_max;
+pub(crate) use resources::disk_claims::{DiskClaim, DiskJob, NoRoom};
 pub use resources::shard_account::ShardAccount;
 pub(crate) use resources::space::{Look, Turn, adds_data};
 pub use resources::stored::{Growth, Shortage};

@@ -14,10 +14,10 @@ use godwit_control::proto::{
     IdentifyReply, IdentifyRequest, InitializeGroupOrder, InventoryReply, InventoryRequest, ListWindowsReply,
     ListWindowsRequest, MapUpdate, MiddleKeyReply, MiddleKeyRequest, MoverAck, MoverNotice, ObserveReply,
     ObserveRequest, Order, OrderReply, Progress, ProposeReply, ProposeRequest, ReopenReplicaOrder,
-    SampledVisitsReply, SampledVisitsRequest, ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice,
-    SpaceNoticeReply, SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply, StepMergeOrder,
-    TakeWindowReply, TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest, Voters,
-    WatchMapRequest,
+    RoomForSplitReply, RoomForSplitRequest, SampledVisitsReply, SampledVisitsRequest, ScrubOutcome,
+    ScrubQuery, SnapshotOnItsWay, SpaceNotice, SpaceNoticeReply, SplitShardOrder, StageMergeOrder,
+    StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply, TakeWindowRequest, TransferHomeOrder,
+    VersionReply, VersionRequest, Voters, WatchMapRequest,
 };
 use placement::{ClusterVersion, Era, HostId, KeyRange, Predecessor, ReplicaId, ShardId, WindowId};
 use raft::{ChangeError, ConfStamp, Group, MemberChange, SnapshotProgress};
@@ -483,6 +483,20 @@ impl Control for ControlService {
         let service = self.clone();
         self.carry_out(shard, async move { service.destroy(order).await })
             .await
+    }
+
+    async fn room_for_split(
+        &self,
+        request: Request<RoomForSplitRequest>,
+    ) -> Result<Response<RoomForSplitReply>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        self.check_host(request.to_host)?;
+        let local = self.host.shard(ShardId(request.shard_id));
+        let shortage = local.and_then(|local| self.claim_for_split(&local).err());
+        Ok(Response::new(RoomForSplitReply {
+            shortage: shortage.map(|it| it.to_string()).unwrap_or_default(),
+        }))
     }
 
     async fn stage_split(

@@ -12,6 +12,7 @@ use storage::shard::{
 };
 
 use super::control::ControlService;
+use crate::host::{DiskClaim, DiskJob, LocalShard, NoRoom};
 
 /// How long an order to copy ahead waits for that to be done; a small shard is ready at once.
 const STAGE_WAIT: Duration = Duration::from_secs(2);
@@ -71,13 +72,19 @@ impl ControlService {
         if let Some(cause) = local.store.corruption() {
             return Err(format!("the replica is damaged: {cause}"));
         }
+        // Other jobs may have taken the room since the controller asked.
+        let Ok(claim) = self.claim_for_split(&local) else {
+            return Ok(false);
+        };
         let (tell, told) = tokio::sync::oneshot::channel();
         let host = self.host.clone();
         self.host.spawn(async move {
             // At normal priority: shards split when their hosts are busy, and this copy must overtake the writers.
             let staging = host.blocking(move || local.store.stage_split(order.r#gen, &order.at));
+            let staged = staging.await;
+            drop(claim);
             // Nobody may be waiting any more.
-            drop(tell.send(staging.await));
+            drop(tell.send(staged));
         });
         match tokio::time::timeout(STAGE_WAIT, told).await {
             Ok(Ok(staged)) => staged.map_err(|e| e.to_string()),
@@ -86,7 +93,12 @@ impl ControlService {
         }
     }
 
-    /// The same for what this host's replica will absorb.
+    pub(super) fn claim_for_split(&self, local: &LocalShard) -> Result<DiskClaim, NoRoom> {
+        let bytes = local.store.split_bytes();
+        self.host.claim_disk(local.group.id(), DiskJob::Split, bytes)
+    }
+
+    /// As [`Self::stage`], for what this host's replica will absorb.
     pub(super) async fn stage_absorbed(&self, order: StageMergeOrder) -> Result<bool, String> {
         let (_, group) = self.admit(order.order.as_ref(), order.shard_id)?;
         let target = self.host.native_shard(group.id());

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::maintenance::file_failed;
 use super::retention::propose_empty_entry;
-use crate::host::{Host, LocalShard};
+use crate::host::{DiskJob, Host, LocalShard};
 use crate::replicas::Replicas;
 use crate::windows::Windows;
 
@@ -232,14 +232,18 @@ impl Eraser {
             };
             if let Some(removals) = removals {
                 let store = local.store.clone();
-                // The table of a folded index takes about half of what the whole one would in memory.
-                let table_bytes = store.base_revision().map_or(0, |_| store.live_index_bytes() / 2);
-                let live_bytes = store.file_size().map_or(0, |size| size.live_bytes) + table_bytes;
-                if !has_room(&self.host, live_bytes) {
-                    return Err(failed(format!(
-                        "the disk has no room for a copy of {live_bytes} bytes"
-                    )));
-                }
+                let _claim =
+                    match self
+                        .host
+                        .claim_disk(ShardId(shard), DiskJob::Rewrite, store.rewrite_bytes())
+                    {
+                        Ok(claim) => claim,
+                        Err(shortage) if shortage.is_brief() => {
+                            sleep(POLL_PAUSE).await;
+                            continue;
+                        }
+                        Err(shortage) => return Err(failed(shortage.to_string())),
+                    };
                 match local.group.try_checkpoint(Urgency::Awaited).await {
                     Ok(()) if local.store.awaits_fold() => {}
                     Ok(()) => match self.host.background(move || store.rewrite()).await {
@@ -320,17 +324,10 @@ impl Eraser {
     }
 }
 
-/// Whether so many more bytes leave the WAL room for its next segment.
-pub(super) fn has_room(host: &Host, bytes: u64) -> bool {
-    let needed = bytes.saturating_add(host.config().log.segment_bytes);
-    // 0 is unknown.
-    !(1..needed).contains(&host.space().own().0.free_bytes)
-}
-
 /// A member that lacks purged entries gets a snapshot.
 async fn replace_wal(host: &Host) -> Result<(), EraseError> {
     let (log, until) = (host.log(), host.uptime() + BUSY_TIMEOUT);
-    if !has_room(host, host.config().log.segment_bytes) {
+    if !host.has_room_for_segment() {
         return Err(EraseError::Wal(
             "the disk has no room for another segment".to_owned(),
         ));

@@ -12,10 +12,9 @@ use raft::Urgency;
 use storage::shard::FoldGain;
 use tokio::time::{Instant, sleep};
 
-use super::erasure::has_room;
 use super::maintenance::file_failed;
 use crate::config::HostConfig;
-use crate::host::{Host, LocalShard};
+use crate::host::{DiskClaim, DiskJob, Host, LocalShard};
 use crate::replicas::Replicas;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -30,7 +29,7 @@ const GAIN_PART: u64 = 16;
 const URGENT_GAIN_PART: u64 = 128;
 /// A fold must also be worth its sync: it frees this much, or a 256th of a very small share.
 const GAIN_BYTES_MIN: u64 = 64 << 10;
-/// A split that has kept a shard whole for this long was abandoned.
+/// A split that has kept a shard whole for this long after its copy was abandoned.
 const STAGE_LIFE: Duration = Duration::from_secs(600);
 /// Requests after a restart have the disk first.
 const VERIFICATION_DELAY: Duration = Duration::from_secs(10);
@@ -117,7 +116,9 @@ async fn free_memory(host: &Host, replicas: &Replicas, bytes_max: u64) {
 /// `staged`: since when each replica has been seen to wait for a split.
 async fn drop_abandoned_stages(host: &Host, staged: &mut BTreeMap<ReplicaId, Instant>) {
     let before = std::mem::take(staged);
-    for local in host.shards_where(|local| local.store.is_staged()) {
+    let is_copying = |local: &LocalShard| host.is_running(local.group.id(), DiskJob::Split);
+    let shards = host.shards_where(|local| local.store.is_staged());
+    for local in shards.into_iter().filter(|local| !is_copying(local)) {
         let (replica, store) = (local.group.replica(), local.store.clone());
         match before.get(&replica).copied().unwrap_or_else(Instant::now) {
             since if since.elapsed() < STAGE_LIFE => drop(staged.insert(replica, since)),
@@ -145,10 +146,13 @@ async fn fold(
     urgency: Urgency,
 ) -> bool {
     // To wait for a rewrite would keep the indexes of all other replicas in memory.
-    if !has_room(host, gain.written_bytes) || local.store.is_file_busy() {
+    if local.store.is_file_busy() {
         return false;
     }
     let (shard, began) = (local.group.id(), Instant::now());
+    let Ok(_claim) = host.claim_disk(shard, DiskJob::Fold, gain.written_bytes) else {
+        return false;
+    };
     local.store.request_fold();
     let outcome = local.group.try_checkpoint(urgency).await;
     match &outcome {
@@ -157,6 +161,17 @@ async fn fold(
         Err(fault) => file_failed(host, replicas, local, fault.to_string()).await,
     }
     outcome.is_ok()
+}
+
+/// Lets the next checkpoint fold for its garbage only if there is room. Hold the claim until its end.
+pub(super) fn admit_own_fold(host: &Host, local: &LocalShard) -> Option<DiskClaim> {
+    let gain = local.store.own_fold_gain()?;
+    let claim = host.claim_disk(local.group.id(), DiskJob::Fold, gain.written_bytes);
+    match claim {
+        Ok(_) => local.store.resume_own_folds(),
+        Err(_) => local.store.postpone_own_folds(),
+    }
+    claim.ok()
 }
 
 /// Verifies what opening the folded replicas has skipped. Damage raises the same alarm as that of any other read.

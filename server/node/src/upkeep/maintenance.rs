@@ -6,13 +6,14 @@ use std::time::Duration;
 use placement::ShardId;
 use raft::{ChangeCursor, Group, MachineFault, Urgency};
 use storage::engine::WriteEngineError;
-use storage::shard::{RewriteError, RewriteLimits, ShardStore};
+use storage::shard::{RewriteError, RewriteLimits, RewriteReport, ShardStore};
 use tokio::time::Instant;
 
 use super::checkpoints;
 use super::checkpoints::Unsaved;
+use super::folds::admit_own_fold;
 use crate::config::CheckpointConfig;
-use crate::host::{Host, HostFailure, LocalShard};
+use crate::host::{DiskJob, Host, HostFailure, LocalShard};
 use crate::replicas::Replicas;
 
 /// How often the host looks for something to do.
@@ -119,7 +120,8 @@ async fn checkpoint(host: &Host, shard: ShardId, late: Duration) -> Result<(), M
     let Some(group) = host.raft().and_then(|raft| raft.group(shard)) else {
         return Ok(());
     };
-    if let Some(local) = host.shard(shard) {
+    let local = host.shard(shard);
+    if let Some(local) = &local {
         // A rewrite can take minutes, and the checkpoints of all other replicas would wait behind this one.
         if local.store.is_file_busy() {
             return Err(MachineFault::Busy);
@@ -127,6 +129,7 @@ async fn checkpoint(host: &Host, shard: ShardId, late: Duration) -> Result<(), M
         local.store.keep_written_rows(group.is_leader());
         sweep_ahead(&local.store).await;
     }
+    let _claim = local.and_then(|local| admit_own_fold(host, &local));
     let urgency = urgency(
         &host.checkpoint_config(),
         late,
@@ -157,10 +160,13 @@ pub(crate) async fn keep_files_dense(host: Host, replicas: Replicas) {
         waited = Duration::ZERO;
         for local in host.shards() {
             let (shard, store) = (local.group.id(), local.store.clone());
-            let rewriting = host.background(move || match is_short {
-                true => store.rewrite_if_sparser(REWRITE_SHORT),
-                false => store.rewrite_if_sparse(),
-            });
+            let limits = if is_short {
+                REWRITE_SHORT
+            } else {
+                store.rewrite_limits()
+            };
+            let owner = host.clone();
+            let rewriting = host.background(move || rewrite_if_due(&owner, shard, &store, limits));
             match rewriting.await {
                 Ok(Some(report)) => tracing::info!(%shard, ?report, "rewrote a sparse shard file"),
                 Ok(None) | Err(RewriteError::Busy(_)) => {}
@@ -171,6 +177,22 @@ pub(crate) async fn keep_files_dense(host: Host, replicas: Replicas) {
             }
         }
     }
+}
+
+/// `None`: the file is dense, or its copy has to wait for disk space.
+fn rewrite_if_due(
+    host: &Host,
+    shard: ShardId,
+    store: &ShardStore,
+    limits: RewriteLimits,
+) -> Result<Option<RewriteReport>, RewriteError> {
+    if !store.is_sparser(limits).map_err(RewriteError::Size)? {
+        return Ok(None);
+    }
+    let Ok(_claim) = host.claim_disk(shard, DiskJob::Rewrite, store.rewrite_bytes()) else {
+        return Ok(None);
+    };
+    store.rewrite_if_sparser(limits)
 }
 
 /// Lets shards whose files are not used give up their cached pages.
@@ -287,6 +309,33 @@ mod tests {
         drop(release);
         assert!(matches!(outcome, Ok(Err(MachineFault::Busy))), "{outcome:?}");
         rewriting.join().unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_rewrite_waits_until_there_is_room_for_its_copy() {
+        const ALWAYS: RewriteLimits = RewriteLimits {
+            file_bytes_min: 0,
+            live_percent_min: 100,
+        };
+        let disk = Arc::new(SimDisk::new(1));
+        let served = Served::start(&disk, |_, _| {}).await;
+        served.init().await;
+        let (host, local) = (&served.host, served.host.shards().remove(0));
+        let client = client::Client::connect(client::ClientConfig::new([host.address()])).await;
+        let client = client.unwrap().with_deadline(PATIENCE);
+        client.put("key", vec![7; 4_096]).await.unwrap();
+        while local.store.rewrite_bytes() == 0 {
+            drop(checkpoint(host, local.group.id(), Duration::ZERO).await);
+            tokio::time::sleep(LOOK_PAUSE).await;
+        }
+        let rewrite = || rewrite_if_due(host, local.group.id(), &local.store, ALWAYS);
+        disk.limit_writes(Some(host.config().log.segment_bytes));
+        eventually(|| host.space().own().1.is_some()).await;
+        assert!(matches!(rewrite(), Ok(None)));
+        assert_eq!(host.postponed_jobs().len(), 1);
+        disk.limit_writes(None);
+        eventually(|| matches!(rewrite(), Ok(Some(_)))).await;
+        assert!(host.postponed_jobs().is_empty());
     }
 
     #[test]

@@ -123,6 +123,16 @@ impl ShardStore {
         self.shared.read().staged.is_some()
     }
 
+    /// About what a split that begins now writes before the old file is freed: its copy of the upper part, and the
+    /// rewrite of the lower one. 0 once rows are being copied ahead.
+    pub fn split_bytes(&self) -> u64 {
+        let inner = self.shared.read();
+        match &inner.staged {
+            Some(staged) if lock(&staged.collected).until > 0 => 0,
+            _ => inner.state.keys.stored().bytes,
+        }
+    }
+
     /// Gives that copy up, and removes its file.
     pub fn drop_stage(&self) {
         let staged = self.shared.write().staged.take();

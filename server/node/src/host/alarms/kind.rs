@@ -28,10 +28,11 @@ pub(crate) enum AlarmKind {
     Capacity,
     ShardCap,
     RequestIds,
+    Postponed,
 }
 
 impl AlarmKind {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 24] = [
         Self::NoController,
         Self::Unavailable,
         Self::HostDown,
@@ -55,6 +56,7 @@ impl AlarmKind {
         Self::Capacity,
         Self::ShardCap,
         Self::RequestIds,
+        Self::Postponed,
     ];
 
     /// The label in `godwit_alarms`.
@@ -83,6 +85,7 @@ impl AlarmKind {
             Self::Capacity => "capacity",
             Self::ShardCap => "shard_cap",
             Self::RequestIds => "request_ids",
+            Self::Postponed => "postponed",
         }
     }
 
@@ -144,6 +147,7 @@ impl AlarmKind {
             | Self::Corrupt
             | Self::Stuck
             | Self::Capacity
+            | Self::Postponed
             | Self::Rtt => AlarmScope::Host,
             _ => AlarmScope::Cluster,
         }
@@ -224,6 +228,10 @@ impl AlarmKind {
             }
             Self::Capacity => {
                 "A full host gets no planned copies. Add a host, or restart it with a higher `capacity_bytes`."
+            }
+            Self::Postponed => {
+                "It begins once there is room. Until then the shard, its file or its key index keeps growing. Free \
+                 or add disk space, raise `storage.quota_bytes` if it is set, or add a host."
             }
             Self::ShardCap => {
                 "Shards are no longer split automatically. Restart the hosts with a higher `shards.count_max`, or \

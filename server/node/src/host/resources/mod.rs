@@ -2,6 +2,7 @@
 
 mod capacity;
 pub(super) mod descriptors;
+pub(super) mod disk_claims;
 pub(super) mod memory_guard;
 pub(super) mod shard_account;
 pub(super) mod space;
@@ -32,6 +33,7 @@ pub(super) struct State {
     budget: Arc<Budget>,
     volume_bytes: std::sync::OnceLock<Option<u64>>,
     space: Space,
+    disk_claims: std::sync::Mutex<disk_claims::DiskClaims>,
     memory: Space,
     stored: stored::Stored,
     /// Memory that the key indexes have freed and the allocator may still hold.
@@ -48,6 +50,7 @@ impl State {
             ),
             volume_bytes: Default::default(),
             space: Default::default(),
+            disk_claims: Default::default(),
             memory: Default::default(),
             stored: Default::default(),
             reusable_bytes: Default::default(),

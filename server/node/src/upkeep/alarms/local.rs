@@ -33,6 +33,7 @@ pub(super) fn alarms(host: &Host, replicas: &Replicas, scrubber: &Scrubber) -> i
         .into_iter()
         .flatten()
         .chain(super::shares::alarm(host))
+        .chain(postponed(host))
         .chain(stuck(host))
         .chain(corrupt(scrubber))
         .chain(damaged(host, replicas))
@@ -55,6 +56,15 @@ fn no_space(host: &Host) -> Option<Alarm> {
     Some(Alarm {
         since_ms: since_ms?,
         ..AlarmKind::NoSpace.at(host.id(), detail)
+    })
+}
+
+fn postponed(host: &Host) -> impl Iterator<Item = Alarm> {
+    let mut jobs = host.postponed_jobs();
+    jobs.retain(|(shard, _)| host.shard(*shard).is_some());
+    jobs.into_iter().map(|(shard, shortage)| Alarm {
+        shard_id: shard.0,
+        ..AlarmKind::Postponed.at(host.id(), shortage.to_string())
     })
 }
 

@@ -20,6 +20,7 @@ use crate::shard::file::Loaded;
 use crate::shard::mvcc::index::Head;
 use crate::shard::mvcc::key::Key;
 use crate::shard::mvcc::read::{Located, ReadError};
+use crate::shard::mvcc::rows::PAGE_BYTES;
 use crate::shard::mvcc::sweep::SweepLimits;
 use crate::shard::store::{Activity, Inner, ShardStore, Shared};
 use crate::{failpoint, seeded_bug};
@@ -32,6 +33,8 @@ pub(super) const SLICE_PAUSE: Duration = Duration::from_micros(50);
 pub(crate) struct Folding {
     /// The next checkpoint that can is to fold.
     pub(in crate::shard) is_wanted: bool,
+    /// Garbage alone starts no fold.
+    is_postponed: bool,
     /// The captured checkpoint folds.
     pub(in crate::shard) is_running: bool,
     /// The next entry is a split.
@@ -86,11 +89,31 @@ impl ShardStore {
         // Rows are taken to be spread evenly over the revisions.
         let [due, all] = [floor, inner.state.revision].map(|it| u128::from(it - keys.base_revision()));
         let memory_bytes = (u128::from(keys.memory_bytes()) * due / all.max(1)) as u64;
+        let garbage = keys.garbage(floor);
+        // Each dead row may be in a block of its own, whose other rows are written anew.
+        let moved_bytes =
+            (garbage.rows * PAGE_BYTES as u64).min(keys.stored().bytes.saturating_sub(garbage.bytes));
         Some(FoldGain {
             memory_bytes,
-            garbage_bytes: keys.base().map_or(0, |_| keys.garbage(floor).bytes),
-            written_bytes: keys.table_bytes() / 2 + memory_bytes,
+            garbage_bytes: keys.base().map_or(0, |_| garbage.bytes),
+            written_bytes: keys.table_bytes() / 2 + memory_bytes + moved_bytes,
         })
+    }
+
+    /// The same, if there is so much garbage that the next checkpoint folds without a request.
+    pub fn own_fold_gain(&self) -> Option<FoldGain> {
+        let is_due = self.shared.read().needs_fold(&self.shared.sweep);
+        is_due.then(|| self.fold_gain())?
+    }
+
+    /// Lets checkpoints fold only on request, until [`Self::resume_own_folds`].
+    pub fn postpone_own_folds(&self) {
+        self.shared.write().folding.is_postponed = true;
+    }
+
+    /// Lets checkpoints fold for their garbage again.
+    pub fn resume_own_folds(&self) {
+        self.shared.write().folding.is_postponed = false;
     }
 
     /// Has the next checkpoint fold. Release 0.4 reads such a file, but may lack the memory for it.
@@ -137,7 +160,7 @@ impl Inner {
 
     /// The record of the base for the checkpoint that is being captured. Begins a fold if one is due.
     pub(in crate::shard) fn capture_base(&mut self, limits: &SweepLimits) -> Option<BaseBody> {
-        let is_due = self.folding.is_wanted || self.needs_fold(limits);
+        let is_due = self.folding.is_wanted || !self.folding.is_postponed && self.needs_fold(limits);
         let next = self.next_base().filter(|_| is_due);
         self.folding.is_running = next.is_some();
         self.folding.is_wanted &= next.is_none();

@@ -23,7 +23,7 @@ use crate::engine::ReadEngineError;
 use crate::shard::record::{FORMAT, Kind};
 
 /// The page that a block fills, with its key. A row that is read from the file costs a page; the engine's are powers of two.
-const PAGE_BYTES: usize = 16 << 10;
+pub(crate) const PAGE_BYTES: usize = 16 << 10;
 /// What redb takes of a page that holds one value.
 const PAGE_HEADER_BYTES: usize = 12;
 const HEADER: [u8; 2] = [FORMAT, Kind::Block as u8];

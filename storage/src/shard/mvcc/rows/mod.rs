@@ -14,6 +14,7 @@ mod block;
 mod table;
 mod writer;
 
+pub(crate) use block::PAGE_BYTES;
 pub(crate) use table::{BorrowedRow, RowTable, StoredRow, StoredRows};
 pub(crate) use writer::{RowWriter, write_rows};
 

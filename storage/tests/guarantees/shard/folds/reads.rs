@@ -294,6 +294,27 @@ fn the_first_walk_over_a_long_run_of_deleted_keys_is_left_to_a_thread_that_may_b
 }
 
 #[test]
+fn a_fold_for_garbage_counts_the_rows_that_it_moves_and_can_be_postponed() {
+    let mut options = cached();
+    options.sweep.dead_percent_max = 25;
+    let (_disk, store) = folded_with(options, key, 400);
+    assert_eq!(store.own_fold_gain(), None);
+    for first in (0..KEYS).step_by(100) {
+        let (start, end) = (key(first).into(), key(first + 50).into());
+        transact(&store, [Act::DeleteRange(DeleteRange { start, end })]);
+    }
+    let_retention_pass(&store);
+    assert!(store.own_fold_gain().unwrap().written_bytes > store.stats().bytes);
+    let base = store.base_revision();
+    store.postpone_own_folds();
+    checkpoint(&store);
+    assert_eq!(store.base_revision(), base);
+    store.resume_own_folds();
+    checkpoint(&store);
+    assert!(store.base_revision() > base);
+}
+
+#[test]
 fn an_erasure_leaves_no_name_of_a_deleted_key() {
     let (disk, store) = folded(10);
     for first in (0..KEYS).step_by(1_000) {

@@ -1,0 +1,244 @@
+//! Whether a split, a rewrite or a fold has the disk space that it needs.
+//!
+//! Each claims its bytes before it begins, so that two do not count on the same space. One that is refused asks again
+//! later, and raises the alarm POSTPONED meanwhile. A claim counts in full until its end, which errs towards waiting.
+//!
+//! Left out: copies from other hosts, which [`placement::Room`] admits.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use placement::ShardId;
+
+use super::space::Look;
+use crate::config::HostConfig;
+use crate::host::Host;
+use crate::sync;
+
+/// How long a refused job counts as waiting. The controller asks for a split at least every 64 s.
+const WAIT_LIFE: Duration = Duration::from_secs(90);
+/// Pages are partly filled, which adds up to one part in this many.
+const SLACK_PART: u64 = 3;
+
+/// Work that writes much at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DiskJob {
+    Split,
+    Rewrite,
+    Fold,
+}
+
+/// Why a job cannot begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a {} needs {} of disk space, and may take {}", job.name(), ByteSize(*needed_bytes), ByteSize(*room_bytes))]
+pub(crate) struct NoRoom {
+    job: DiskJob,
+    needed_bytes: u64,
+    /// Including what other jobs have claimed.
+    room_bytes: u64,
+}
+
+/// Keeps its bytes from other jobs until it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct DiskClaim {
+    _bytes: Arc<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct DiskClaims {
+    held: BTreeMap<(ShardId, DiskJob), Weak<u64>>,
+    /// The bytes that were asked for, and the uptime then.
+    refused: BTreeMap<(ShardId, DiskJob), (u64, Duration)>,
+}
+
+/// A host's disk at one moment.
+#[derive(Clone, Copy)]
+struct DiskState<'a> {
+    look: Look,
+    config: &'a HostConfig,
+    now: Duration,
+}
+
+impl DiskJob {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Split => "split",
+            Self::Rewrite => "rewrite",
+            Self::Fold => "fold",
+        }
+    }
+}
+
+impl NoRoom {
+    /// Whether only the claims of other jobs are in the way.
+    pub(crate) fn is_brief(self) -> bool {
+        self.needed_bytes <= self.room_bytes
+    }
+}
+
+impl DiskState<'_> {
+    /// A split must not raise NOSPACE. The others may be what ends it, so they only leave the WAL its next segment.
+    fn room_bytes(self, job: DiskJob) -> u64 {
+        let Some(before_alarm) = self.look.room_bytes(&self.config.storage) else {
+            return u64::MAX;
+        };
+        let beside_wal = self.look.free_bytes.saturating_sub(self.config.log.segment_bytes);
+        match job {
+            DiskJob::Split => beside_wal.min(before_alarm),
+            DiskJob::Rewrite | DiskJob::Fold => beside_wal,
+        }
+    }
+
+    fn check(self, job: DiskJob, bytes: u64, claimed_bytes: u64) -> Result<u64, NoRoom> {
+        let (needed_bytes, room_bytes) = (bytes.saturating_add(bytes / SLACK_PART), self.room_bytes(job));
+        match needed_bytes <= room_bytes.saturating_sub(claimed_bytes) {
+            true => Ok(needed_bytes),
+            false => Err(NoRoom {
+                job,
+                needed_bytes,
+                room_bytes,
+            }),
+        }
+    }
+}
+
+impl DiskClaims {
+    fn claim(
+        &mut self,
+        disk: DiskState,
+        shard: ShardId,
+        job: DiskJob,
+        bytes: u64,
+    ) -> Result<DiskClaim, NoRoom> {
+        self.held.retain(|_, claim| claim.strong_count() > 0);
+        // Orders are repeated while their job runs.
+        if let Some(running) = self.held.get(&(shard, job)).and_then(Weak::upgrade) {
+            return Ok(DiskClaim { _bytes: running });
+        }
+        let claimed = self.held.values().filter_map(Weak::upgrade).map(|bytes| *bytes);
+        let checked = disk.check(job, bytes, claimed.sum());
+        match checked {
+            Ok(_) => self.refused.remove(&(shard, job)),
+            Err(_) => self.refused.insert((shard, job), (bytes, disk.now)),
+        };
+        let needed = Arc::new(checked?);
+        self.held.insert((shard, job), Arc::downgrade(&needed));
+        Ok(DiskClaim { _bytes: needed })
+    }
+
+    /// Judged anew, so that the alarm ends as soon as there is room.
+    fn postponed(&mut self, disk: DiskState) -> Vec<(ShardId, NoRoom)> {
+        self.refused.retain(|_, (_, asked)| disk.now < *asked + WAIT_LIFE);
+        let refused = self.refused.iter();
+        let lacking = refused
+            .filter_map(|(&(shard, job), &(bytes, _))| Some((shard, disk.check(job, bytes, 0).err()?)));
+        lacking.collect()
+    }
+}
+
+impl Host {
+    /// Claims the space for a job that writes `bytes`. Hold the claim until the job has ended.
+    pub(crate) fn claim_disk(&self, shard: ShardId, job: DiskJob, bytes: u64) -> Result<DiskClaim, NoRoom> {
+        let disk = self.disk_state();
+        sync::lock(self.disk_claims()).claim(disk, shard, job, bytes)
+    }
+
+    /// Whether a job of this kind holds a claim for the shard.
+    pub(crate) fn is_running(&self, shard: ShardId, job: DiskJob) -> bool {
+        let claims = sync::lock(self.disk_claims());
+        let claim = claims.held.get(&(shard, job));
+        claim.is_some_and(|claim| claim.strong_count() > 0)
+    }
+
+    /// The jobs that wait until somebody makes room.
+    pub(crate) fn postponed_jobs(&self) -> Vec<(ShardId, NoRoom)> {
+        let disk = self.disk_state();
+        sync::lock(self.disk_claims()).postponed(disk)
+    }
+
+    /// Whether the WAL can begin a segment early, and still has room for its next.
+    pub(crate) fn has_room_for_segment(&self) -> bool {
+        self.disk_state().room_bytes(DiskJob::Rewrite) >= self.config().log.segment_bytes
+    }
+
+    fn disk_state(&self) -> DiskState<'_> {
+        DiskState {
+            look: self.space().own().0,
+            config: self.config(),
+            now: self.uptime(),
+        }
+    }
+
+    fn disk_claims(&self) -> &Mutex<DiskClaims> {
+        &self.shared.resources.disk_claims
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DiskJob::{Fold, Rewrite, Split};
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const ONE: ShardId = ShardId(1);
+    const OTHER: ShardId = ShardId(2);
+
+    fn disk(config: &HostConfig, free_mib: u64) -> DiskState<'_> {
+        let look = Look {
+            used_bytes: 2_000 * MIB,
+            free_bytes: free_mib * MIB,
+        };
+        let now = Duration::ZERO;
+        DiskState { look, config, now }
+    }
+
+    #[test]
+    fn only_jobs_that_free_space_may_take_the_reserve_or_exceed_the_quota() {
+        let fits = |config: &HostConfig, free_mib| {
+            [Split, Rewrite, Fold].map(|job| disk(config, free_mib).check(job, 300 * MIB, 0).is_ok())
+        };
+        let mut config = HostConfig::default();
+        assert_eq!(fits(&config, 400 + 256), [true; 3]);
+        assert_eq!(fits(&config, 400 + 255), [false, true, true]);
+        assert_eq!(fits(&config, 400 + 31), [false; 3]);
+        assert_eq!(fits(&config, 0), [false; 3]);
+        config.storage.quota_bytes = 2_399 * MIB;
+        assert_eq!(fits(&config, 9_000), [false, true, true]);
+    }
+
+    #[test]
+    fn two_jobs_do_not_count_on_the_same_space() {
+        let (config, mut claims) = (HostConfig::default(), DiskClaims::default());
+        let disk = disk(&config, 700);
+        let first = claims.claim(disk, ONE, Split, 300 * MIB).unwrap();
+        let repeated = claims.claim(disk, ONE, Split, 300 * MIB).unwrap();
+        assert!(
+            claims
+                .claim(disk, OTHER, Rewrite, 300 * MIB)
+                .unwrap_err()
+                .is_brief()
+        );
+        assert!(claims.postponed(disk).is_empty(), "no operator is needed");
+        drop((first, repeated));
+        assert!(claims.claim(disk, OTHER, Rewrite, 300 * MIB).is_ok());
+    }
+
+    #[test]
+    fn a_job_is_postponed_until_there_is_room_or_it_no_longer_asks() {
+        let (config, mut claims) = (HostConfig::default(), DiskClaims::default());
+        let mut tight = disk(&config, 132);
+        let refusal = claims.claim(tight, ONE, Fold, 300 * MIB).unwrap_err();
+        assert_eq!(
+            refusal.to_string(),
+            "a fold needs 400.0 MiB of disk space, and may take 100.0 MiB"
+        );
+        assert!(!refusal.is_brief());
+        assert!(claims.postponed(disk(&config, 432)).is_empty());
+        assert_eq!(claims.postponed(tight), [(ONE, refusal)]);
+        tight.now = WAIT_LIFE;
+        assert!(claims.postponed(tight).is_empty());
+    }
+}
