@@ -276,7 +276,8 @@ impl AdminClient {
         .await
     }
 
-    /// Gives the upper part of a shard's range to a new shard. Answers once the split is logged.
+    /// Gives the upper part of a shard's range to a new shard. Answers once the split is logged. Without a key, repeat the
+    /// call while the reply says [`is_searching`](MigrationReply::is_searching).
     pub async fn split_shard(&self, request: SplitShardRequest) -> Result<MigrationReply, AdminError> {
         self.call(Effect::Changes, request, |mut admin, request| async move {
             admin.split_shard(request).await

@@ -98,7 +98,7 @@ impl Controller {
     }
 
     async fn tend_shards(&self) {
-        let (mut shortage, mut strays) = (Reminder::default(), Reminder::default());
+        let [mut shortage, mut strays, mut searches] = <[Reminder; 3]>::default();
         loop {
             tokio::time::sleep(SHARDS_PAUSE).await;
             self.repairer.clear_strays(&mut strays).await;
@@ -108,7 +108,7 @@ impl Controller {
                 shortage
             };
             shortage = self.term.off_runtime(&self.migrator, warn).await;
-            self.partitioner.split_large().await;
+            self.partitioner.split_large(&mut searches).await;
         }
     }
 }

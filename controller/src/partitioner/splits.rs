@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use godwit_control::proto::MiddleKeyRequest;
+use godwit_control::reminder::Reminder;
 use godwit_control::sync::lock_unpoisoned as lock;
 use ml::partition::sparing_transactions;
 use placement::{
@@ -72,6 +73,11 @@ impl SplitQueue {
         let end = range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let queued = self.0.range::<Vec<u8>, _>((Bound::Excluded(&range.start), end));
         queued.map(|(_, queued)| queued).collect()
+    }
+
+    fn has_size_cut(&self, range: &KeyRange) -> bool {
+        let mut queued = self.within(range).into_iter();
+        queued.any(|queued| queued.cut.cause == SplitCause::Size)
     }
 
     /// An accepted split may still be rejected before it starts, so its key stays until it is a boundary.
@@ -283,19 +289,19 @@ impl Partitioner {
     }
 
     /// Queues a split for the largest of the shards that hold more than they should.
-    pub(crate) async fn split_large(&self) {
+    pub(crate) async fn split_large(&self, failures: &mut Reminder) {
         let bytes_max = self.term.config().shards.bytes_max;
         for (_, shard, home, address, reason) in self.larger_than(bytes_max) {
             match middle_key(self.term.hosts(), shard, home, &address).await {
-                Ok(key) if key.is_empty() => {}
-                Ok(key) => self.queue_cuts(vec![Cut {
+                Ok(Some(key)) if !key.is_empty() => self.queue_cuts(vec![Cut {
                     at: key.into(),
                     cause: SplitCause::Size,
                     reason,
                 }]),
-                Err(status) => {
-                    tracing::debug!(%shard, error = status.message(), "no key to split a large shard at")
+                Err(status) if failures.is_due("middle key", self.term.uptime()) => {
+                    tracing::warn!(%shard, %home, error = status.message(), "a large shard is not split: the search for its middle key failed")
                 }
+                Ok(_) | Err(_) => {}
             }
         }
     }
@@ -318,9 +324,10 @@ impl Partitioner {
         if bytes_max == 0 || !self.has_room(&state, state.native_shards().count(), SplitCause::Size) {
             return Vec::new();
         }
+        let queue = lock(&self.splits);
         let large = state
             .native_shards()
-            .filter(|shard| is_idle(shard))
+            .filter(|shard| is_idle(shard) && !queue.has_size_cut(&shard.range))
             .filter_map(|shard| {
                 let bytes = sizes.get(&shard.id)?;
                 let reason = if *bytes > bytes_max {
@@ -347,13 +354,14 @@ pub(super) fn is_idle(shard: &Shard) -> bool {
     shard.is_established() && shard.active.is_none()
 }
 
-/// Where the data of a shard parts in two halves, as its home says; empty: nowhere.
+/// Where the data of a shard parts in two halves, as its home says; empty: nowhere. `None`: it is still searching,
+/// and a later call gets the result.
 pub async fn middle_key(
     hosts: &dyn Hosts,
     shard: ShardId,
     home: HostId,
     address: &str,
-) -> Result<Bytes, Status> {
+) -> Result<Option<Bytes>, Status> {
     let control = hosts.control(address);
     let mut control = control.map_err(|e| Status::unavailable(e.to_string()))?;
     let mut request = Request::new(MiddleKeyRequest {
@@ -362,7 +370,8 @@ pub async fn middle_key(
         shard_id: shard.0,
     });
     request.set_timeout(MIDDLE_KEY_TIMEOUT);
-    Ok(control.middle_key(request).await?.into_inner().key)
+    let reply = control.middle_key(request).await?.into_inner();
+    Ok((!reply.is_searching).then_some(reply.key))
 }
 
 #[cfg(test)]

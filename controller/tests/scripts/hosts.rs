@@ -101,10 +101,11 @@ impl FakeHosts {
             "AccessTotals" => reply!(_: AccessTotalsRequest => self.access_totals(host)),
             "SampledVisits" => reply!(_: SampledVisitsRequest => SampledVisitsReply::default()),
             "RoomForSplit" => {
-                let shortage = own.shortage.clone();
-                reply!(_: RoomForSplitRequest => RoomForSplitReply { shortage })
+                reply!(_: RoomForSplitRequest => RoomForSplitReply { shortage: own.shortage.clone() })
             }
-            "MiddleKey" => reply!(_: MiddleKeyRequest => MiddleKeyReply { key: "m".into() }),
+            "MiddleKey" => {
+                reply!(_: MiddleKeyRequest => MiddleKeyReply { key: "m".into(), is_searching: false })
+            }
             "CreateReplica" => {
                 reply!(it: CreateReplicaOrder => order(it.order, it.shard_id, format!("r{} ", it.replica_id)))
             }

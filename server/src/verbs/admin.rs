@@ -373,8 +373,17 @@ impl Operator<'_> {
             at: args.encoding.decode(&args.at.unwrap_or_default())?,
             reason: args.reason,
         };
-        let reply = self.calls.split_shard(request).await;
-        accepted(reply.map_err(self.failed())?)
+        loop {
+            // The host waits some seconds before it answers that it is still searching.
+            let reply = self
+                .calls
+                .split_shard(request.clone())
+                .await
+                .map_err(self.failed())?;
+            if !reply.is_searching {
+                return accepted(reply);
+            }
+        }
     }
 
     async fn merge_shard(&self, args: MergeArgs) -> Result<Listing, VerbError> {
@@ -452,6 +461,7 @@ mod tests {
         let reply = |migration_id, refused: &str| MigrationReply {
             migration_id,
             refused: refused.to_owned(),
+            ..MigrationReply::default()
         };
         assert!(matches!(accepted(reply(17, "")), Ok(Listing::Accepted(17))));
         let error = accepted(reply(0, "no shard 7")).unwrap_err();

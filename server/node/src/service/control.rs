@@ -25,6 +25,7 @@ use storage::seeded_bug;
 use storage::shard::ShardStore;
 use tonic::{Request, Response, Status};
 
+use super::middle_keys::MiddleKeys;
 use crate::host::Host;
 use crate::host::entities;
 use crate::membership::Membership;
@@ -52,6 +53,7 @@ pub(crate) struct ControlService {
     scrubber: Scrubber,
     eraser: Eraser,
     service: degraded::Service,
+    middle_keys: MiddleKeys,
 }
 
 impl ControlService {
@@ -64,6 +66,7 @@ impl ControlService {
             scrubber: node.scrubber.clone(),
             eraser: node.eraser.clone(),
             service: node.service.clone(),
+            middle_keys: MiddleKeys::default(),
         }
     }
 
@@ -548,18 +551,9 @@ impl Control for ControlService {
         self.check_host(request.to_host)?;
         let local = self.host.shard(ShardId(request.shard_id));
         let local = local.ok_or_else(|| Status::unavailable("the shard has no replica here"))?;
-        let collections = self.host.map().collections.clone();
-        let slots = Vec::from_iter(collections.iter().map(|route| format!("{}/at/", route.name)));
-        // A boundary within an entity would be moved to its start, which is its whole id.
-        let name_len = move |key: &[u8]| {
-            let is_in_slot = slots.iter().any(|slots| key.starts_with(slots.as_bytes()));
-            key.iter().take_while(|byte| !is_in_slot || **byte != 0).count()
-        };
-        let key = self
-            .host
-            .blocking(move || local.store.middle_between(&name_len))
-            .await;
+        let key = self.middle_keys.find(&self.host, local).await.transpose()?;
         Ok(Response::new(MiddleKeyReply {
+            is_searching: key.is_none(),
             key: key.unwrap_or_default(),
         }))
     }

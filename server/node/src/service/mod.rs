@@ -7,6 +7,7 @@ mod gate;
 mod inspect;
 mod load;
 mod metering;
+mod middle_keys;
 mod middleware;
 mod report;
 mod reshape;

@@ -32,6 +32,7 @@ use crate::shard::file::{OpenShardError, SESSIONS, checkpoint_body, write_meta};
 use crate::shard::folder::{beside, create_engine, move_into_place, remove_leftover};
 use crate::shard::machine::{Position, Refusal, ShardRange, State};
 use crate::shard::mvcc::fresh::FreshRows;
+use crate::shard::mvcc::read::ReadError;
 use crate::shard::record::{IdentityBody, Kind, seal};
 use crate::shard::store::{CreateShardError, Inner, ShardIdentity, ShardStore, owner};
 
@@ -228,12 +229,15 @@ impl ShardStore {
     /// is none: of fewer than two keys, or of a folded index that cannot be read. Entries are applied while it walks
     /// the index.
     pub fn middle_key(&self) -> Option<Bytes> {
-        self.middle_between(&|key| key.len())
+        self.middle_between(&|key| key.len()).ok()?
     }
 
     /// The same between groups of keys, unless there is only one. `name_len` gives the length of the prefix that
     /// names a key's group.
-    pub fn middle_between(&self, name_len: &dyn Fn(&[u8]) -> usize) -> Option<Bytes> {
+    ///
+    /// # Errors
+    /// If a folded index cannot be read.
+    pub fn middle_between(&self, name_len: &dyn Fn(&[u8]) -> usize) -> Result<Option<Bytes>, ReadError> {
         let (half, mut seen_bytes) = (self.stats().bytes.div_ceil(2), 0);
         let (mut start, mut before) = (Vec::new(), Vec::new());
         let (mut middle, mut within_group) = (None, None);
@@ -243,7 +247,7 @@ impl ShardStore {
                 let slice = inner.state.keys.live_range(&start, None).take(SLICE_KEYS);
                 Ok(Vec::from_iter(slice.map(|(key, head)| (key, head.value_len))))
             };
-            let slice = self.shared.read_index(sizes).ok()?;
+            let slice = self.shared.read_index(sizes)?;
             for (key, value_len) in &slice {
                 if seen_bytes > 0 {
                     // Every client sees the boundary, and a key may be a secret.
@@ -255,7 +259,7 @@ impl ShardStore {
                     }
                 }
                 if seen_bytes >= half && middle.is_some() {
-                    return middle;
+                    return Ok(middle);
                 }
                 seen_bytes += key.len() as u64 + u64::from(*value_len);
                 before.clear();
@@ -263,7 +267,7 @@ impl ShardStore {
             }
             match slice.get(SLICE_KEYS - 1) {
                 Some((last, _)) => start = [last, &[0][..]].concat(),
-                None => return middle.or(within_group),
+                None => return Ok(middle.or(within_group)),
             }
         }
     }

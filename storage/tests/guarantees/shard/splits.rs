@@ -495,7 +495,7 @@ fn the_middle_is_the_shortest_prefix_between_keys_or_groups() {
     }
     apply(&store, 1, &[put(9, 5, "bob/one", &[7; 200])]);
     assert_eq!(store.middle_key(), Some("bob/s".into()));
-    assert_eq!(store.middle_between(&|_| "bob".len()), Some("b".into()));
+    assert_eq!(store.middle_between(&|_| "bob".len()).unwrap(), Some("b".into()));
 }
 
 /// One step of a shard's life.

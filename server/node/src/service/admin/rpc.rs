@@ -207,27 +207,29 @@ impl AdminService {
         })
     }
 
-    /// Where the data of a shard parts in two halves, as its home says; empty: nowhere.
-    async fn middle_key(&self, shard: ShardId) -> Result<Bytes, Status> {
+    /// Where the data of a shard parts in two halves, as its home says; empty: nowhere; `None`: it is still searching.
+    async fn middle_key(&self, shard: ShardId) -> Result<Option<Bytes>, Status> {
         let home = self.look(|state| {
             let home = state.shard(shard)?.home_host()?;
             Some((home, state.host(home)?.address.clone()))
         })?;
         let Some((home, address)) = home else {
-            return Ok(Bytes::new());
+            return Ok(Some(Bytes::new()));
         };
         let peers = crate::controlling::Peers {
             host: self.host.clone(),
             membership: self.membership.clone(),
         };
-        let key = middle_key(&peers, shard, home, &address).await?;
+        let Some(key) = middle_key(&peers, shard, home, &address).await? else {
+            return Ok(None);
+        };
         let beside_entity = self.look(|state| {
             state.collections().entity_divided_at(&key)?;
             state
                 .splitting()
                 .split_key(&state.shard(shard)?.range, key.to_vec())
         })?;
-        Ok(beside_entity.map_or(key, Bytes::from))
+        Ok(Some(beside_entity.map_or(key, Bytes::from)))
     }
 
     pub(super) async fn propose(
@@ -265,8 +267,8 @@ impl AdminService {
         })?;
         let refused = |refused: String| {
             Ok(Response::new(MigrationReply {
-                migration_id: 0,
                 refused,
+                ..MigrationReply::default()
             }))
         };
         let proposal = match planned {
@@ -276,7 +278,7 @@ impl AdminService {
         match self.write(Command::Propose(proposal)).await? {
             Applied::Accepted(Accepted::Proposed(migration)) => Ok(Response::new(MigrationReply {
                 migration_id: migration.0,
-                refused: String::new(),
+                ..MigrationReply::default()
             })),
             Applied::Accepted(other) => Err(Status::internal(format!("an unexpected answer: {other:?}"))),
             Applied::Refused(refusal) => refused(refusal.to_string()),
@@ -516,7 +518,14 @@ impl Admin for AdminService {
         let shard = ShardId(request.shard_id);
         let at = match request.at.is_empty() {
             true => self.middle_key(shard).await?,
-            false => request.at,
+            false => Some(request.at),
+        };
+        let Some(at) = at else {
+            return Ok(Response::new(MigrationReply {
+                migration_id: 0,
+                refused: "the shard's home is still searching for the middle key; ask again".to_owned(),
+                is_searching: true,
+            }));
         };
         let at = match at.is_empty() {
             true => Err("the shard has fewer than two keys; name a split key with --at".to_owned()),
