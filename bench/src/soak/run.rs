@@ -99,7 +99,7 @@ fn base_settings(options: &SoakOptions) -> [String; 5] {
         format!("limits.retention_ms={}", options.retention_ms),
         format!("shards.accesses_max_per_s={}", shards.accesses_max_per_s),
         format!("shards.affinity_gain_min_ppm={}", shards.affinity_gain_min_ppm),
-        format!("shards.bytes_max={}", shards.bytes_max),
+        format!("shards.bytes_max={}", shards.lowest_bytes_max()),
     ]
 }
 

@@ -3,12 +3,14 @@
 mod policy;
 mod sections;
 mod shard_cap;
+mod size_limit;
 
 use std::path::PathBuf;
 
 pub(crate) use policy::follows_windows;
 pub use policy::{PolicyName, UnknownPolicy};
 pub use sections::{BalancerConfig, ProfilerConfig, ShardsConfig};
+pub(crate) use size_limit::SizeLimit;
 
 /// The settings that the controller reads.
 #[derive(Clone, Debug, Default)]

@@ -12,8 +12,9 @@ const MIB: u64 = 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShardsConfig {
-    /// Split a shard in half when its keys and current values exceed this size. 0: never.
-    pub bytes_max: u64,
+    /// Split a shard in half when its keys and current values exceed this size. 0: never. Unset: 512 MiB, and up to
+    /// 4 GiB once the cluster has 32 replicas for each host.
+    pub bytes_max: Option<u64>,
     /// Automatic splits stop at this number of shards; those by affinity or for the model at seven eighths of it.
     /// 0: derived from the number and the capacity of the hosts.
     pub count_max: u64,
@@ -32,7 +33,7 @@ pub struct ShardsConfig {
 impl Default for ShardsConfig {
     fn default() -> Self {
         ShardsConfig {
-            bytes_max: 512 * MIB,
+            bytes_max: None,
             count_max: 0,
             accesses_max_per_s: 50_000,
             affinity_gain_min_ppm: 250_000,

@@ -14,7 +14,11 @@ impl ShardsConfig {
         let hosts = state.hosts().values().filter(|host| host.stays());
         let capacities = Vec::from_iter(hosts.map(|host| host.capacity_bytes));
         match self.count_max {
-            0 => shards_for(&capacities, self.bytes_max, state.rules().replication_factor),
+            0 => shards_for(
+                &capacities,
+                self.lowest_bytes_max(),
+                state.rules().replication_factor,
+            ),
             set => set,
         }
     }

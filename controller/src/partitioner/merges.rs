@@ -159,7 +159,8 @@ impl Needless {
         if may_undo && state.splitting().divided_at(key).is_some() {
             return Some(MergeCause::KeptTogether);
         }
-        let fits = limits.bytes_max == 0 || absorbed + absorbing < limits.bytes_max / 2;
+        let bytes_max = limits.lowest_bytes_max();
+        let fits = bytes_max == 0 || absorbed + absorbing < bytes_max / 2;
         if made_by == Some(SplitCause::Entity) && fits && !state.is_bound(key) {
             return Some(MergeCause::Released);
         }

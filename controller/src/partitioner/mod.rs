@@ -8,6 +8,7 @@ mod hot_cuts;
 mod large_splits;
 mod loads;
 mod merges;
+mod oversized;
 mod splits;
 
 use std::sync::{Arc, Mutex};

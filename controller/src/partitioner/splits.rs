@@ -22,6 +22,7 @@ use tonic::{Request, Status};
 
 use super::Partitioner;
 use super::cuts::{Cut, in_key_order};
+use super::oversized::{self, Measured};
 use crate::node::Hosts;
 
 const MIDDLE_KEY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,8 +36,6 @@ const RETRY_MS: u64 = 500;
 const DOUBLINGS_MAX: u32 = 7;
 /// Splits in progress at once. Dozens, each with a new file and an election, can starve a small host's heartbeats.
 const SPLITS_MAX: usize = 4;
-/// Shards that are split for their size in one round.
-const LARGE_MAX: usize = 4;
 /// One part in this many of `shards.count_max` is left to splits by size and load.
 const RESERVED_PART: u64 = 8;
 /// A shard's key index may take one part in this many of the smallest host's memory, so that it can still move.
@@ -290,8 +289,7 @@ impl Partitioner {
 
     /// Queues a split for the largest of the shards that hold more than they should.
     pub(crate) async fn split_large(&self, failures: &mut Reminder) {
-        let bytes_max = self.term.config().shards.bytes_max;
-        for (_, shard, home, address, reason) in self.larger_than(bytes_max) {
+        for (shard, home, address, reason) in self.oversized() {
             match middle_key(self.term.hosts(), shard, home, &address).await {
                 Ok(Some(key)) if !key.is_empty() => self.queue_cuts(vec![Cut {
                     at: key.into(),
@@ -316,38 +314,53 @@ impl Partitioner {
         (self.observer.largest(|view| view.live_index_bytes), max)
     }
 
-    /// Size, shard, home, its address and the reason; the largest first.
-    fn larger_than(&self, bytes_max: u64) -> Vec<(u64, ShardId, HostId, String, String)> {
+    /// Shard, home, its address and the reason; the largest first.
+    fn oversized(&self) -> Vec<(ShardId, HostId, String, String)> {
         let (indexes, index_max) = self.index_sizes();
         let sizes = self.observer.shard_bytes();
         let state = self.term.state();
-        if bytes_max == 0 || !self.has_room(&state, state.native_shards().count(), SplitCause::Size) {
+        if !self.has_room(&state, state.native_shards().count(), SplitCause::Size) {
             return Vec::new();
         }
         let queue = lock(&self.splits);
-        let large = state
+        let (dividing, others): (Vec<&Shard>, Vec<&Shard>) = state
             .native_shards()
-            .filter(|shard| is_idle(shard) && !queue.has_size_cut(&shard.range))
-            .filter_map(|shard| {
-                let bytes = sizes.get(&shard.id)?;
-                let reason = if *bytes > bytes_max {
-                    format!("it holds {bytes} bytes, and should hold {bytes_max} at most")
-                } else {
-                    let index = indexes.get(&shard.id).filter(|index| **index > index_max)?;
-                    format!("its keys take {index} bytes of memory, and should take {index_max} at most")
-                };
-                // A shard that is all one kept prefix must not take the others' place in every round.
-                state
-                    .splitting()
-                    .split_key(&shard.range, [&shard.range.start[..], &[0]].concat())?;
-                let home = state.host(shard.home_host()?)?;
-                Some((*bytes, shard.id, home.id, home.address.clone(), reason))
-            });
-        let mut large = Vec::from_iter(large);
-        large.sort_by(|a, b| b.cmp(a));
-        large.truncate(LARGE_MAX);
-        large
+            .partition(|shard| queue.has_size_cut(&shard.range) || is_dividing(&state, shard));
+        let lowest_bytes_max = self.term.config().shards.lowest_bytes_max();
+        let candidates = others.into_iter().filter_map(|shard| {
+            let (bytes, index_bytes) = (
+                *sizes.get(&shard.id)?,
+                indexes.get(&shard.id).copied().unwrap_or(0),
+            );
+            let may_exceed = bytes > lowest_bytes_max || index_bytes > index_max;
+            (may_exceed && is_idle(shard) && shard.home_host().is_some() && is_divisible(&state, shard))
+                .then_some(Measured {
+                    shard: shard.id,
+                    bytes,
+                    index_bytes,
+                })
+        });
+        let shards = (state.data_shards().count() + dividing.len()) as u64;
+        let limit = self.term.config().shards.size_limit(&state);
+        let chosen = oversized::choose(candidates.collect(), shards, limit, index_max);
+        let located = chosen.into_iter().filter_map(|(shard, reason)| {
+            let home = state.host(state.shard(shard)?.home_host()?)?;
+            Some((shard, home.id, home.address.clone(), reason))
+        });
+        located.collect()
     }
+}
+
+/// A shard that is all one kept prefix must not take the others' place in every round.
+fn is_divisible(state: &Placement, shard: &Shard) -> bool {
+    let second_key = [&shard.range.start[..], &[0]].concat();
+    state.splitting().split_key(&shard.range, second_key).is_some()
+}
+
+/// Whether a split of it has yet to add its shard to the state.
+fn is_dividing(state: &Placement, shard: &Shard) -> bool {
+    let plan = shard.active.and_then(|id| state.migration(id)?.split.as_ref());
+    plan.is_some_and(|plan| state.shard(plan.shard).is_none())
 }
 
 pub(super) fn is_idle(shard: &Shard) -> bool {

@@ -104,7 +104,7 @@ impl FakeHosts {
                 reply!(_: RoomForSplitRequest => RoomForSplitReply { shortage: own.shortage.clone() })
             }
             "MiddleKey" => {
-                reply!(_: MiddleKeyRequest => MiddleKeyReply { key: "m".into(), is_searching: false })
+                reply!(it: MiddleKeyRequest => self.middle_key(ShardId(it.shard_id)))
             }
             "CreateReplica" => {
                 reply!(it: CreateReplicaOrder => order(it.order, it.shard_id, format!("r{} ", it.replica_id)))
@@ -138,6 +138,20 @@ impl FakeHosts {
                     .note_once(format!("{host}: {method} has no scripted reply"));
                 Status::unimplemented(method.clone()).into_http()
             }
+        }
+    }
+
+    /// `m` if the shard has it, and otherwise a key near its start.
+    fn middle_key(&self, shard: ShardId) -> MiddleKeyReply {
+        let state = self.log.state();
+        let range = &state.shard(shard).unwrap().range;
+        let key = match range.contains(b"m") {
+            true => b"m".to_vec(),
+            false => [&range.start[..], &[1]].concat(),
+        };
+        MiddleKeyReply {
+            key: key.into(),
+            is_searching: false,
         }
     }
 

@@ -14,6 +14,7 @@
 //! home SHARD HOST, split SHARD KEY, collection NAME, join, pause ORIGIN, resume ORIGIN, factor N    an operator's entries
 //! validation [chooses=RULE]          the outcome of later trainings; without a rule they cannot start
 //! stamp DURATION                     an entry from a clock that is so far ahead
+//! limit                              the size above which shards are split
 //! status, waits, blockers, windows   what the controller and the archive show
 //! ```
 //!

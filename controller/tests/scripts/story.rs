@@ -119,6 +119,10 @@ impl Cluster {
                 let rule = args.take_key("chooses").map(|name| name.to_owned().try_into());
                 *self.trainer.0.lock().unwrap() = rule.transpose()?;
             }
+            "limit" => {
+                let bytes = self.config.shards.bytes_max_in(&self.hosts.log.state());
+                return Ok(format!("shards are split above {} MiB\n", bytes >> 20));
+            }
             "join" => self.hosts.log.join(),
             "status" | "account" | "waits" | "blockers" | "windows" => return self.show(name),
             _ => drop(self.hosts.log.apply(self.entry(name, args)?)),

@@ -178,12 +178,16 @@ pub(super) fn paused_text(limits: &PlacementLimits) -> String {
 }
 
 pub(super) fn limits_text(limits: &PlacementLimits) -> String {
+    text::facts(limits_facts(limits))
+}
+
+fn limits_facts(limits: &PlacementLimits) -> Vec<(&'static str, String)> {
     let rate = |bytes_per_s| match bytes_per_s {
         None => "as each host is configured".to_owned(),
         Some(0) => "unlimited".to_owned(),
         Some(bytes) => format!("{}/s from each host", text::bytes(bytes)),
     };
-    text::facts([
+    Vec::from([
         ("paused", paused_text(limits)),
         ("in shadow mode", shadow_text(limits)),
         ("a policy stays enabled", trust_text(limits)),
@@ -225,7 +229,12 @@ pub(super) fn all_limits_text(reply: &LimitsReply) -> String {
         };
         [escaped(limit.name.as_bytes()), value]
     };
-    let migrations = limits_text(&reply.limits.clone().unwrap_or_default());
+    let mut facts = limits_facts(&reply.limits.clone().unwrap_or_default());
+    facts.extend(reply.shard_bytes_max.map(|bytes| match bytes {
+        0 => ("shards are split by size", "never".to_owned()),
+        _ => ("shards are split above", text::bytes(bytes)),
+    }));
+    let migrations = text::facts(facts);
     if reply.data_limits.is_empty() {
         return migrations;
     }
@@ -238,6 +247,7 @@ pub(super) fn all_limits_text(reply: &LimitsReply) -> String {
 
 pub(super) fn all_limits_document(reply: &LimitsReply) -> Value {
     let mut document = limits_document(&reply.limits.clone().unwrap_or_default());
+    document["shard_bytes_max"] = reply.shard_bytes_max.into();
     for limit in &reply.data_limits {
         document[&limit.name] = limit.value.into();
     }

@@ -44,10 +44,10 @@ pub(super) fn table<const N: usize>(columns: [Column; N], rows: impl Iterator<It
 }
 
 /// Names and what they stand for, one a line.
-pub(super) fn facts<const N: usize>(facts: [(&str, String); N]) -> String {
+pub(super) fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
-    table.add_rows(facts.map(|(name, fact)| vec![name.to_owned(), fact]));
+    table.add_rows(facts.into_iter().map(|(name, fact)| vec![name.to_owned(), fact]));
     table.trim_fmt()
 }
 

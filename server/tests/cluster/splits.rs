@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::harness::{Cluster, check_all, eventually, godwit, keys, write_all};
+use super::harness::{Cluster, admin, check_all, eventually, godwit, keys, write_all};
 use super::reshaping::{Change, dies_at, everything_goes_on_during, move_replica, ranges, split};
 
 /// Keys that hang on a lease, one on each side of the first split.
@@ -95,6 +95,19 @@ async fn a_shard_that_becomes_too_large_is_split() {
         reasons.iter().all(|reason| reason.contains("65536 at most")),
         "{reasons:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_size_limit_rises_with_the_32nd_replica_of_a_host() {
+    let cluster = Cluster::start_with(1, 31, &["capacity_bytes=32GiB"]).await;
+    let limit = || admin(&cluster, &["limits"])["shard_bytes_max"].as_u64();
+    assert_eq!(limit(), Some(512 << 20));
+    let shards = cluster.shards().await;
+    let first = shards.iter().find(|shard| shard.start.is_empty()).unwrap();
+    assert_eq!(split(&cluster, first.shard_id, "\x01").await, "");
+    assert_eq!(limit(), Some(1 << 30));
+    let (_, shown, _) = godwit(&["--connect", &cluster.hosts[0].address, "admin", "limits"]);
+    assert!(shown.contains("shards are split above"), "{shown}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -142,9 +142,11 @@ fn convert_units(mut figment: Figment) -> Result<Figment, ConfigError> {
     Ok(figment)
 }
 
+/// Includes those that are unset.
 fn numeric_fields(path: &str, value: &Value) -> Vec<String> {
     match value {
-        Value::Num(..) => vec![path.trim_start_matches('.').to_owned()],
+        Value::Empty(..) if Unit::of_setting(path).is_none() => Vec::new(),
+        Value::Num(..) | Value::Empty(..) => vec![path.trim_start_matches('.').to_owned()],
         Value::Dict(_, fields) => fields
             .iter()
             .flat_map(|(name, value)| numeric_fields(&format!("{path}.{name}"), value))
@@ -390,6 +392,15 @@ mod tests {
         for (field, text) in [("capacity_bytes", "1KiB"), ("shards.accesses_max_per_s", "5m")] {
             let fault = only_fault(load(None, [], &[flag(field, text)]).unwrap_err());
             assert_eq!(fault.source, format!("flag --{field}"));
+        }
+    }
+
+    #[test]
+    fn a_size_without_a_default_is_read_like_any_other() {
+        assert_eq!(load(None, [], &[]).unwrap().shards.bytes_max, None);
+        for (text, bytes) in [("0", 0), ("65536", 65_536), ("512MiB", 512 << 20)] {
+            let config = load(None, [], &[flag("shards.bytes_max", text)]).unwrap();
+            assert_eq!(config.shards.bytes_max, Some(bytes));
         }
     }
 

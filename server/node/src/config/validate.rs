@@ -104,16 +104,12 @@ impl HostConfig {
 
     fn check_shards(&self, checks: &mut Checks) {
         // A shard that is split at once again would never come to rest.
-        if self.shards.bytes_max > 0 {
-            within(
-                checks,
-                "shards.bytes_max",
-                self.shards.bytes_max,
-                64 * 1024..=u64::MAX >> 1,
-            );
+        let bytes_max = self.shards.lowest_bytes_max();
+        if bytes_max > 0 {
+            within(checks, "shards.bytes_max", bytes_max, 64 * 1024..=u64::MAX >> 1);
         }
         // Nor one that is merged and split in turns.
-        let bytes_min_most = match self.shards.bytes_max {
+        let bytes_min_most = match bytes_max {
             0 => u64::MAX >> 1,
             bytes_max => bytes_max / 2,
         };

@@ -685,6 +685,7 @@ impl Admin for AdminService {
         Ok(Response::new(LimitsReply {
             limits: Some(limits),
             data_limits: self.data_limits()?,
+            shard_bytes_max: Some(self.look(|state| self.host.config().shards.bytes_max_in(state))?),
         }))
     }
 
