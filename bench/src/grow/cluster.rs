@@ -14,7 +14,8 @@ use client::{AdminClient, Client};
 use futures_util::future::try_join_all;
 use godwit_localcluster::{HostSpec, LocalCluster};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::process::Command;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::report::PartReport;
 use crate::elections::Elections;
@@ -159,6 +160,27 @@ impl Cluster {
 
     pub(super) async fn connect(&self) -> anyhow::Result<Client> {
         Ok(Client::connect(self.processes.config(&self.endpoints())).await?)
+    }
+
+    /// Runs the command line against these hosts.
+    pub(super) async fn command(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        let mut command = Command::new(&self.godwit.program[0]);
+        command
+            .args(&self.godwit.program[1..])
+            .args(["--connect", &self.processes.addresses().join(",")])
+            .args(arguments)
+            // The caller's own credentials are for another cluster.
+            .env_remove("GODWIT_CERTS_DIR")
+            .kill_on_drop(true);
+        let ran = timeout(self.patience, command.output()).await??;
+        let said = [ran.stdout, ran.stderr].concat();
+        ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&said).trim());
+        Ok(())
+    }
+
+    /// An empty directory beside those of the hosts.
+    pub(super) fn scratch(&self) -> std::io::Result<TempDir> {
+        tempfile::tempdir_in(self.directory.path())
     }
 
     /// Kills a host, starts it again, and waits until it runs as many replicas as before.

@@ -40,6 +40,8 @@ pub(super) struct Dataset {
     order: Vec<u32>,
     pair_bytes: usize,
     failures: Arc<AtomicU64>,
+    /// Under the steady load, from when it was due.
+    slowest_put_micros: Arc<AtomicU64>,
     seed: u64,
 }
 
@@ -52,8 +54,14 @@ impl Dataset {
             order,
             pair_bytes: SPREAD_KEY_BYTES + value_bytes,
             failures: Arc::default(),
+            slowest_put_micros: Arc::default(),
             seed,
         }
+    }
+
+    /// Rows lie in the order of their writing, so this makes loading and every scan several times faster.
+    pub(super) fn load_in_key_order(&mut self) {
+        self.order.sort_unstable();
     }
 
     /// The same keys, for another cluster.
@@ -104,6 +112,11 @@ impl Dataset {
 
     pub(super) fn failures(&self) -> u64 {
         self.failures.load(Relaxed)
+    }
+
+    /// Of those that have ended since the last call.
+    pub(super) fn take_slowest_put(&self) -> Duration {
+        Duration::from_micros(self.slowest_put_micros.swap(0, Relaxed))
     }
 
     pub(super) fn lost_writes(&self) -> u64 {
@@ -183,17 +196,22 @@ impl Dataset {
                 let (tenant, connection, failures) =
                     (self.tenant.clone(), connection.clone(), self.failures.clone());
                 let key = random.random_range(0..self.key_count());
+                let slowest_put = number.is_multiple_of(2).then(|| self.slowest_put_micros.clone());
                 in_flight.spawn(async move {
-                    let outcome = match number % 2 {
-                        0 => tenant.put(&connection, key).await,
-                        _ => tenant.get(&connection, key).await,
+                    let outcome = match slowest_put {
+                        Some(_) => tenant.put(&connection, key).await,
+                        None => tenant.get(&connection, key).await,
                     };
                     if let Err(error) = outcome
                         && (failures.fetch_add(1, Relaxed) + 1).is_power_of_two()
                     {
                         eprintln!("an operation failed: {error:#}");
                     }
-                    (began + Duration::from_secs(number) / rate).elapsed()
+                    let latency = (began + Duration::from_secs(number) / rate).elapsed();
+                    if let Some(slowest) = slowest_put {
+                        slowest.fetch_max(latency.as_micros() as u64, Relaxed);
+                    }
+                    latency
                 });
             }
             while let Some(latency) = in_flight.try_join_next() {

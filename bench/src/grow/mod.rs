@@ -1,6 +1,6 @@
 //! `bench grow`: whether adding hosts adds capacity, how fast a host is drained, and what a key costs.
 //!
-//! Each part (`growth`, `drain`, `index`, `fold`, `large`) takes a `cluster` of its own through its phases. `dataset` writes and checks the
+//! Each part (`growth`, `drain`, `index`, `fold`, `large`, `shard`) takes a `cluster` of its own through its phases. `dataset` writes and checks the
 //! keys, and `report` compares the results with the targets.
 
 mod cluster;
@@ -12,6 +12,7 @@ mod index;
 mod large;
 mod report;
 mod run;
+mod shard;
 
 pub use report::GrowReport;
 pub use run::{GrowOptions, grow};

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::cluster::Cluster;
 use super::dataset::Dataset;
 use super::report::{GrowReport, PartReport};
-use super::{drain, fold, growth, index, large};
+use super::{drain, fold, growth, index, large, shard};
 use crate::peer::{Godwit, Peer, Route};
 
 const KEYS_MAX: i64 = 500_000_000;
@@ -42,6 +42,9 @@ pub struct GrowOptions {
     /// Large: the number of keys. The disk needs about 900 bytes for each.
     #[arg(long, default_value_t = 20_000_000, value_parser = value_parser!(u32).range(1_000..=KEYS_MAX))]
     large_keys: u32,
+    /// Shard: its size in MiB. The disk needs about eight times as much.
+    #[arg(long, default_value_t = 4_096, value_parser = value_parser!(u32).range(64..=65_536))]
+    one_shard_mib: u32,
     /// Index, fold and large: the size of a value.
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(32..=524_288))]
     pub(super) value_bytes: u32,
@@ -64,6 +67,7 @@ pub(super) enum Part {
     Index,
     Fold,
     Large,
+    Shard,
 }
 
 /// Runs the parts, and calls `progress` after each. A part that fails leaves its hosts' logs in `directory`.
@@ -107,20 +111,25 @@ async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster) -> Pa
         Part::Drain => (options.replicas * drain::KEYS_PER_REPLICA, drain::VALUE_BYTES),
         Part::Fold => (options.fold_keys, options.value_bytes as usize),
         Part::Large => (options.large_keys, options.value_bytes as usize),
+        Part::Shard => (options.one_shard_mib * 1_024, shard::VALUE_BYTES),
         Part::Index => (
             options.keys.last().copied().unwrap_or(1),
             options.value_bytes as usize,
         ),
     };
-    let (dataset, mut report) = (
+    let (mut dataset, mut report) = (
         Dataset::new(keys, value_bytes, options.seed),
         PartReport::new(part),
     );
+    if matches!(part, Part::Shard) {
+        dataset.load_in_key_order();
+    }
     let outcome = match part {
         Part::Growth => Box::pin(growth::measure(options, cluster, &dataset, &mut report)).await,
         Part::Drain => Box::pin(drain::measure(options, cluster, &dataset, &mut report)).await,
         Part::Fold => Box::pin(fold::measure(options, cluster, &dataset, &mut report)).await,
         Part::Large => Box::pin(large::measure(options, cluster, &dataset, &mut report)).await,
+        Part::Shard => Box::pin(shard::measure(options, cluster, &dataset, &mut report)).await,
         Part::Index => Box::pin(index::measure(options, cluster, &dataset, &mut report)).await,
     };
     report.error = outcome.err().map(|error| format!("{error:#}"));
