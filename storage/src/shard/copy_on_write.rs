@@ -1,8 +1,8 @@
 //! Copy-on-write for the tables of a shard's state.
 //!
 //! A clone takes constant time, so a split or merge gets a table under the shard's lock, and copies it after releasing
-//! that. A change of a table that is still shared copies it first. That is correct, but may take long under the lock: whoever
-//! holds a clone must know that the table does not change meanwhile.
+//! that. A change of a table that is still shared copies it first. That is correct, but may take long under the lock:
+//! whoever holds a clone must know that the table does not change meanwhile.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
