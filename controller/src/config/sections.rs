@@ -12,8 +12,7 @@ const MIB: u64 = 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShardsConfig {
-    /// Split a shard in half when its keys and current values exceed this size. 0: never. Unset: 512 MiB, and up to
-    /// 4 GiB once the cluster has 32 replicas for each host.
+    /// Halve a shard whose keys and current values exceed this. 0: never. Unset: 512 MiB to 4 GiB.
     pub bytes_max: Option<u64>,
     /// Automatic splits stop at this number of shards; those by affinity or for the model at seven eighths of it.
     /// 0: derived from the number and the capacity of the hosts.

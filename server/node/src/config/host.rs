@@ -326,8 +326,8 @@ pub struct StorageConfig {
     /// Disk quota for shard files and the WAL. Above it the host raises NOSPACE. 0: unlimited. Otherwise at
     /// least `log.live_bytes_max` plus four `log.segment_bytes`, 1,152 MiB by default.
     pub quota_bytes: u64,
-    /// The host raises NOSPACE when less disk space is free. Leave room for writes in flight, since a
-    /// full disk stalls the host. Rewrites and folds may use it, and splits may not. 0: no minimum.
+    /// The host raises NOSPACE when less disk space is free. Leave room for writes in flight and for
+    /// rewriting one shard, since a full disk stalls the host. 0: no minimum.
     pub free_bytes_min: u64,
 }
 
