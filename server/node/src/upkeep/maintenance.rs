@@ -313,6 +313,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_rewrite_waits_until_there_is_room_for_its_copy() {
+        const LIVE_BYTES: u64 = 4 << 20;
         const ALWAYS: RewriteLimits = RewriteLimits {
             file_bytes_min: 0,
             live_percent_min: 100,
@@ -323,13 +324,18 @@ mod tests {
         let (host, local) = (&served.host, served.host.shards().remove(0));
         let client = client::Client::connect(client::ClientConfig::new([host.address()])).await;
         let client = client.unwrap().with_deadline(PATIENCE);
-        client.put("key", vec![7; 4_096]).await.unwrap();
-        while local.store.rewrite_bytes() == 0 {
+        for key in 0..16 {
+            client
+                .put(format!("{key}"), vec![7; LIVE_BYTES as usize / 16])
+                .await
+                .unwrap();
+        }
+        while local.store.rewrite_bytes() < LIVE_BYTES {
             drop(checkpoint(host, local.group.id(), Duration::ZERO).await);
             tokio::time::sleep(LOOK_PAUSE).await;
         }
         let rewrite = || rewrite_if_due(host, local.group.id(), &local.store, ALWAYS);
-        disk.limit_writes(Some(host.config().log.segment_bytes));
+        disk.limit_writes(Some(LIVE_BYTES));
         eventually(|| host.space().own().1.is_some()).await;
         assert!(matches!(rewrite(), Ok(None)));
         assert_eq!(host.postponed_jobs().len(), 1);

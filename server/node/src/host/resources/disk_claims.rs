@@ -80,7 +80,8 @@ impl NoRoom {
 }
 
 impl DiskState<'_> {
-    /// A split must not raise NOSPACE. The others may be what ends it, so they only leave the WAL its next segment.
+    /// A split must not raise NOSPACE. The others may be what ends it, so they only leave the WAL its next segment, or
+    /// half of the last two: a file whose keys were all deleted would otherwise keep a full disk full.
     fn room_bytes(self, job: DiskJob) -> u64 {
         let Some(before_alarm) = self.look.room_bytes(&self.config.storage) else {
             return u64::MAX;
@@ -88,7 +89,7 @@ impl DiskState<'_> {
         let beside_wal = self.look.free_bytes.saturating_sub(self.config.log.segment_bytes);
         match job {
             DiskJob::Split => beside_wal.min(before_alarm),
-            DiskJob::Rewrite | DiskJob::Fold => beside_wal,
+            DiskJob::Rewrite | DiskJob::Fold => beside_wal.max(self.look.free_bytes / 2),
         }
     }
 
@@ -207,6 +208,14 @@ mod tests {
         assert_eq!(fits(&config, 0), [false; 3]);
         config.storage.quota_bytes = 2_399 * MIB;
         assert_eq!(fits(&config, 9_000), [false, true, true]);
+    }
+
+    #[test]
+    fn a_small_job_frees_a_disk_that_has_less_than_a_segment_left() {
+        let config = HostConfig::default();
+        let fits = |mib| [Split, Rewrite, Fold].map(|job| disk(&config, 16).check(job, mib * MIB, 0).is_ok());
+        assert_eq!(fits(6), [false, true, true]);
+        assert_eq!(fits(7), [false; 3]);
     }
 
     #[test]
