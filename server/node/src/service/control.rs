@@ -26,8 +26,7 @@ use storage::shard::ShardStore;
 use tonic::{Request, Response, Status};
 
 use super::middle_keys::MiddleKeys;
-use crate::host::Host;
-use crate::host::entities;
+use crate::host::{DiskJob, Host, entities};
 use crate::membership::Membership;
 use crate::node::Node;
 use crate::replicas::{Absorber, Beginning, Replicas};
@@ -496,7 +495,7 @@ impl Control for ControlService {
         self.check_cluster(&request.cluster_id)?;
         self.check_host(request.to_host)?;
         let local = self.host.shard(ShardId(request.shard_id));
-        let shortage = local.and_then(|local| self.claim_for_split(&local).err());
+        let shortage = local.and_then(|local| self.claim_for_split(&local, DiskJob::Split).err());
         Ok(Response::new(RoomForSplitReply {
             shortage: shortage.map(|it| it.to_string()).unwrap_or_default(),
         }))

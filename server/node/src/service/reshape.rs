@@ -72,8 +72,8 @@ impl ControlService {
         if let Some(cause) = local.store.corruption() {
             return Err(format!("the replica is damaged: {cause}"));
         }
-        // Other jobs may have taken the room since the controller asked.
-        let Ok(claim) = self.claim_for_split(&local) else {
+        // Other jobs may have taken the room since the controller asked, and one of release 0.5 does not ask.
+        let Ok(claim) = self.claim_for_split(&local, DiskJob::BegunSplit) else {
             return Ok(false);
         };
         let (tell, told) = tokio::sync::oneshot::channel();
@@ -93,9 +93,9 @@ impl ControlService {
         }
     }
 
-    pub(super) fn claim_for_split(&self, local: &LocalShard) -> Result<DiskClaim, NoRoom> {
+    pub(super) fn claim_for_split(&self, local: &LocalShard, job: DiskJob) -> Result<DiskClaim, NoRoom> {
         let bytes = local.store.split_bytes();
-        self.host.claim_disk(local.group.id(), DiskJob::Split, bytes)
+        self.host.claim_disk(local.group.id(), job, bytes)
     }
 
     /// As [`Self::stage`], for what this host's replica will absorb.

@@ -116,7 +116,7 @@ async fn free_memory(host: &Host, replicas: &Replicas, bytes_max: u64) {
 /// `staged`: since when each replica has been seen to wait for a split.
 async fn drop_abandoned_stages(host: &Host, staged: &mut BTreeMap<ReplicaId, Instant>) {
     let before = std::mem::take(staged);
-    let is_copying = |local: &LocalShard| host.is_running(local.group.id(), DiskJob::Split);
+    let is_copying = |local: &LocalShard| host.is_running(local.group.id(), DiskJob::BegunSplit);
     let shards = host.shards_where(|local| local.store.is_staged());
     for local in shards.into_iter().filter(|local| !is_copying(local)) {
         let (replica, store) = (local.group.replica(), local.store.clone());

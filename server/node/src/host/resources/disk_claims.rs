@@ -19,6 +19,8 @@ use crate::sync;
 
 /// How long a refused job counts as waiting. The controller asks for a split at least every 64 s.
 const WAIT_LIFE: Duration = Duration::from_secs(90);
+/// How long a split that has begun waits for other jobs to give space back, before it may raise NOSPACE.
+const BEGUN_SPLIT_PATIENCE: Duration = Duration::from_secs(120);
 /// Pages are partly filled, which adds up to one part in this many.
 const SLACK_PART: u64 = 3;
 
@@ -26,6 +28,8 @@ const SLACK_PART: u64 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DiskJob {
     Split,
+    /// It cannot be aborted, and until its end its shard is neither repaired nor moved off a full host.
+    BegunSplit,
     Rewrite,
     Fold,
 }
@@ -50,8 +54,15 @@ pub(crate) struct DiskClaim {
 #[derive(Debug, Default)]
 pub(super) struct DiskClaims {
     held: BTreeMap<(ShardId, DiskJob), Weak<u64>>,
-    /// The bytes that were asked for, and the uptime then.
-    refused: BTreeMap<(ShardId, DiskJob), (u64, Duration)>,
+    refused: BTreeMap<(ShardId, DiskJob), Waiting>,
+}
+
+/// A job that was refused. Times are uptimes.
+#[derive(Debug)]
+struct Waiting {
+    bytes: u64,
+    first_asked: Duration,
+    last_asked: Duration,
 }
 
 /// A host's disk at one moment.
@@ -65,7 +76,7 @@ struct DiskState<'a> {
 impl DiskJob {
     fn name(self) -> &'static str {
         match self {
-            Self::Split => "split",
+            Self::Split | Self::BegunSplit => "split",
             Self::Rewrite => "rewrite",
             Self::Fold => "fold",
         }
@@ -88,7 +99,7 @@ impl DiskState<'_> {
         };
         let beside_wal = self.look.free_bytes.saturating_sub(self.config.log.segment_bytes);
         match job {
-            DiskJob::Split => beside_wal.min(before_alarm),
+            DiskJob::Split | DiskJob::BegunSplit => beside_wal.min(before_alarm),
             DiskJob::Rewrite | DiskJob::Fold => beside_wal.max(self.look.free_bytes / 2),
         }
     }
@@ -120,11 +131,27 @@ impl DiskClaims {
             return Ok(DiskClaim { _bytes: running });
         }
         let claimed = self.held.values().filter_map(Weak::upgrade).map(|bytes| *bytes);
-        let checked = disk.check(job, bytes, claimed.sum());
-        match checked {
-            Ok(_) => self.refused.remove(&(shard, job)),
-            Err(_) => self.refused.insert((shard, job), (bytes, disk.now)),
-        };
+        let claimed_bytes = claimed.sum();
+        self.forget_silent(disk.now);
+        let first_asked = self
+            .refused
+            .remove(&(shard, job))
+            .map_or(disk.now, |it| it.first_asked);
+        let is_overdue = job == DiskJob::BegunSplit && disk.now >= first_asked + BEGUN_SPLIT_PATIENCE;
+        let checked = disk.check(
+            if is_overdue { DiskJob::Rewrite } else { job },
+            bytes,
+            claimed_bytes,
+        );
+        let checked = checked.map_err(|shortage| NoRoom { job, ..shortage });
+        if checked.is_err() {
+            let waiting = Waiting {
+                bytes,
+                first_asked,
+                last_asked: disk.now,
+            };
+            self.refused.insert((shard, job), waiting);
+        }
         let needed = Arc::new(checked?);
         self.held.insert((shard, job), Arc::downgrade(&needed));
         Ok(DiskClaim { _bytes: needed })
@@ -132,11 +159,15 @@ impl DiskClaims {
 
     /// Judged anew, so that the alarm ends as soon as there is room.
     fn postponed(&mut self, disk: DiskState) -> Vec<(ShardId, NoRoom)> {
-        self.refused.retain(|_, (_, asked)| disk.now < *asked + WAIT_LIFE);
+        self.forget_silent(disk.now);
         let refused = self.refused.iter();
-        let lacking = refused
-            .filter_map(|(&(shard, job), &(bytes, _))| Some((shard, disk.check(job, bytes, 0).err()?)));
+        let lacking =
+            refused.filter_map(|(&(shard, job), it)| Some((shard, disk.check(job, it.bytes, 0).err()?)));
         lacking.collect()
+    }
+
+    fn forget_silent(&mut self, now: Duration) {
+        self.refused.retain(|_, it| now < it.last_asked + WAIT_LIFE);
     }
 }
 
@@ -180,7 +211,7 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
-    use super::DiskJob::{Fold, Rewrite, Split};
+    use super::DiskJob::{BegunSplit, Fold, Rewrite, Split};
     use super::*;
 
     const MIB: u64 = 1 << 20;
@@ -233,6 +264,22 @@ mod tests {
         assert!(claims.postponed(disk).is_empty(), "no operator is needed");
         drop((first, repeated));
         assert!(claims.claim(disk, OTHER, Rewrite, 300 * MIB).is_ok());
+    }
+
+    #[test]
+    fn only_a_split_that_has_begun_takes_the_reserve_in_the_end() {
+        let config = HostConfig::default();
+        let granted_at_s = |job, free_mib| {
+            let (mut claims, mut disk) = (DiskClaims::default(), disk(&config, free_mib));
+            (0..600).find(|second| {
+                disk.now = Duration::from_secs(*second);
+                claims.claim(disk, ONE, job, 300 * MIB).is_ok()
+            })
+        };
+        assert_eq!(granted_at_s(BegunSplit, 400 + 256), Some(0));
+        assert_eq!(granted_at_s(BegunSplit, 400 + 32), Some(120));
+        assert_eq!(granted_at_s(BegunSplit, 400 + 31), None);
+        assert_eq!(granted_at_s(Split, 400 + 32), None);
     }
 
     #[test]
