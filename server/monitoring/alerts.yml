@@ -105,7 +105,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A split, rewrite or fold on {{ $labels.instance }} waits for disk space."
+          summary: "A split, merge, rewrite or fold on {{ $labels.instance }} waits for disk space."
           description: "`godwit admin alarms` has the shard and the bytes. Add disk space or a host."
       - alert: GodwitRestoreUnfinished
         expr: max(godwit_alarms{kind="restoring"}) > 0

@@ -59,6 +59,31 @@ async fn a_split_waits_until_there_is_room_for_its_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_merge_waits_until_there_is_room_for_its_copy() {
+    let mut cluster = Cluster::start(1, 2).await;
+    cluster
+        .client()
+        .await
+        .put(vec![0xf0], vec![7; 65_536])
+        .await
+        .unwrap();
+    let restart = |cluster: &mut Cluster, reserve: &str| {
+        cluster.hosts[0].kill();
+        cluster.hosts[0].settings = vec![format!("storage.free_bytes_min={reserve}")];
+        cluster.hosts[0].start("");
+    };
+    restart(&mut cluster, "1000TiB");
+    cluster.wait_until_settled(2).await;
+    wait_for_alarm(&cluster, "NOSPACE").await;
+    admin(&cluster, &["merge", "1"]);
+    wait_for_alarm(&cluster, "a merge needs").await;
+    assert_eq!(cluster.shards().await.len(), 2);
+    restart(&mut cluster, "1MiB");
+    cluster.wait_until_settled(1).await;
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_host_relieves_hosts_that_are_at_their_capacity() {
     let mut cluster = Cluster::start_with(3, 8, &["capacity_bytes=1MiB", "profiler.window_ms=1000"]).await;
     let client = cluster.client().await;

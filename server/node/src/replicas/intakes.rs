@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Replicas;
-use crate::host::{Host, HostFailure, LocalShard};
+use crate::host::{DiskClaim, DiskJob, Host, HostFailure, LocalShard};
 
 /// How long an order keeps the task going.
 const ORDER_LIFE: Duration = Duration::from_secs(15);
@@ -63,6 +63,7 @@ struct Task {
     target: LocalShard,
     source: LocalShard,
     readiness: watch::Sender<Readiness>,
+    _claim: DiskClaim,
 }
 
 impl Replicas {
@@ -73,6 +74,11 @@ impl Replicas {
         target: LocalShard,
         source: LocalShard,
     ) -> Readiness {
+        // An error would start the merge, which then copies whether there is room or not.
+        let bytes = source.store.rewrite_bytes().max(source.store.stats().bytes);
+        let Ok(claim) = self.host.claim_disk(target.group.id(), DiskJob::Merge, bytes) else {
+            return Ok(false);
+        };
         let mut readiness = {
             let mut orders = self.shared.intakes.current();
             let (asked, readiness) = orders.entry(merge).or_insert_with(|| {
@@ -84,6 +90,7 @@ impl Replicas {
                     target,
                     source,
                     readiness,
+                    _claim: claim,
                 };
                 self.host.spawn(task.run());
                 (Instant::now(), receiver)

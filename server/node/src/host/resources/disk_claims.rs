@@ -1,4 +1,4 @@
-//! Whether a split, a rewrite or a fold has the disk space that it needs.
+//! Whether a split, a merge, a rewrite or a fold has the disk space that it needs.
 //!
 //! Each claims its bytes before it begins, so that two do not count on the same space. One that is refused asks again
 //! later, and raises the alarm POSTPONED meanwhile. A claim counts in full until its end, which errs towards waiting.
@@ -30,6 +30,7 @@ pub(crate) enum DiskJob {
     Split,
     /// It cannot be aborted, and until its end its shard is neither repaired nor moved off a full host.
     BegunSplit,
+    Merge,
     Rewrite,
     Fold,
 }
@@ -77,6 +78,7 @@ impl DiskJob {
     fn name(self) -> &'static str {
         match self {
             Self::Split | Self::BegunSplit => "split",
+            Self::Merge => "merge",
             Self::Rewrite => "rewrite",
             Self::Fold => "fold",
         }
@@ -91,15 +93,15 @@ impl NoRoom {
 }
 
 impl DiskState<'_> {
-    /// A split must not raise NOSPACE. The others may be what ends it, so they only leave the WAL its next segment, or
-    /// half of the last two: a file whose keys were all deleted would otherwise keep a full disk full.
+    /// Splits and merges must not raise NOSPACE. The others may be what ends it, so they only leave the WAL its next
+    /// segment, or half of the last two: a file whose keys were all deleted would otherwise keep a full disk full.
     fn room_bytes(self, job: DiskJob) -> u64 {
         let Some(before_alarm) = self.look.room_bytes(&self.config.storage) else {
             return u64::MAX;
         };
         let beside_wal = self.look.free_bytes.saturating_sub(self.config.log.segment_bytes);
         match job {
-            DiskJob::Split | DiskJob::BegunSplit => beside_wal.min(before_alarm),
+            DiskJob::Split | DiskJob::BegunSplit | DiskJob::Merge => beside_wal.min(before_alarm),
             DiskJob::Rewrite | DiskJob::Fold => beside_wal.max(self.look.free_bytes / 2),
         }
     }
