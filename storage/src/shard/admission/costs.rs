@@ -13,6 +13,8 @@ use crate::shard::command::{Act, Action, Mutation, Operand, Operation, Put, Scan
 use crate::shard::intents::{Step, StepKind};
 use crate::shard::keyspace::{Interval, leases_of, versions_needed};
 use crate::shard::machine::State;
+use crate::shard::mvcc::index::Head;
+use crate::shard::mvcc::key::Key;
 use crate::shard::results::ITEM_BYTES;
 use crate::slice::guard::FLOOR_KEYS;
 
@@ -288,10 +290,14 @@ impl Estimate<'_> {
     /// Follows a native range for at most `keys_max` stored and pending keys, and returns their number.
     fn walk(&mut self, start: &[u8], end: Option<&[u8]>, usage: Use, keys_max: usize) -> usize {
         let before = self.cost.visits;
-        let stored = self.state.keys.heads(start, end).take(keys_max);
-        let stored =
-            stored.map(|(key, head)| (key.len(), head.is_live().then_some(u64::from(head.value_len))));
-        self.cost.walk(stored, usage, self.visits_max);
+        // Otherwise the jobs that were taken from a queue would make each scan of its head count as the largest.
+        if matches!(usage, Use::Read(_)) {
+            let stored = self.state.keys.scanned_heads(start, end).take(keys_max);
+            self.cost.walk(stored.map(sizes_of), usage, self.visits_max);
+        } else {
+            let stored = self.state.keys.heads(start, end).take(keys_max);
+            self.cost.walk(stored.map(sizes_of), usage, self.visits_max);
+        }
         let left = keys_max - (self.cost.visits - before) as usize;
         self.walk_pending(start, end, usage, left);
         let passed = (self.cost.visits - before) as usize;
@@ -354,4 +360,9 @@ impl Cost {
         }
         taken
     }
+}
+
+/// A stored key as [`Cost::walk`] takes it.
+fn sizes_of((key, head): (&Key, &Head)) -> (usize, Option<u64>) {
+    (key.len(), head.is_live().then_some(u64::from(head.value_len)))
 }

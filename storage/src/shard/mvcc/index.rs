@@ -399,6 +399,17 @@ impl KeyIndex {
             .map(|(key, versions)| (key, versions.head()))
     }
 
+    /// The same without the runs of deleted keys that a scan would jump over.
+    pub(crate) fn scanned_heads<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Head)> {
+        self.tombstones
+            .skip_known(&self.keys, start, end)
+            .map(|(key, versions)| (key, versions.head()))
+    }
+
     /// The keys of `[start, end)` that had a version in memory at `revision`, a deletion perhaps, and that version's revision.
     pub(crate) fn range_at<'a>(
         &'a self,

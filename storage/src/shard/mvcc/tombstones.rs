@@ -102,6 +102,30 @@ impl TombstoneRuns {
         })
     }
 
+    /// The entries of `[start, end)` at present, without most of those in known runs. Unlike [`Self::skip`], it yields
+    /// each entry that it passes, so its caller bounds the work.
+    pub(super) fn skip_known<'a>(
+        &'a self,
+        keys: &'a KeyMap<Versions>,
+        start: &'a [u8],
+        end: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Versions)> {
+        let (mut rest, mut passed) = (keys.range(start, end), 0);
+        std::iter::from_fn(move || {
+            let (key, versions) = rest.next()?;
+            let is_deleted = !versions.head().is_live();
+            passed = if is_deleted { passed + 1 } else { 0 };
+            if is_deleted
+                && passed % RUN_KEYS_MIN == 0
+                && let Some(run) = self.around(key)
+                && let Some((high, _)) = keys.get(&run.high)
+            {
+                rest = keys.range(high, end);
+            }
+            Some((key, versions))
+        })
+    }
+
     pub(super) fn begin_pass(&self, order: ScanOrder, revision: u64) -> Pass<'_> {
         Pass {
             runs: self,

@@ -256,6 +256,34 @@ fn a_slice_of_deleted_keys_fills_an_entry_whose_scans_still_get_room() {
 }
 
 #[test]
+fn scans_of_a_queue_share_an_entry_however_many_jobs_were_taken() {
+    let mut shard = Shard::filled(40);
+    let deletion = |part: u32| {
+        transaction([Act::DeleteRange(DeleteRange {
+            start: key(900 * part),
+            end: key(900 * part + 900),
+        })])
+    };
+    assert_eq!(shard.accepted((0..5).map(deletion)), 5);
+    // The first scan finds the run of deleted keys.
+    assert_eq!(shard.accepted([transaction([scan(0, 1)])]), 1);
+    let (head, mut workload) = (
+        shard.encode(transaction([scan(0, 1)])),
+        Workload::new(&shard.leader),
+    );
+    for _ in 0..50 {
+        workload.add_mutation(&head);
+    }
+    assert!(!workload.is_full() && workload.result_bytes() < 50 << 11);
+
+    // A job that returns into the run is not jumped over.
+    assert_eq!(shard.accepted([transaction([put(4_400, 1 << 18, 0)])]), 1);
+    let before = workload.result_bytes();
+    workload.add_mutation(&head);
+    assert!((1 << 18..1 << 19).contains(&(workload.result_bytes() - before)));
+}
+
+#[test]
 fn a_sliced_step_does_not_walk_read_spans_that_overlap() {
     let mut shard = Shard::filled(17);
     let read = ReadSpan {
