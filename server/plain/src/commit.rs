@@ -3,12 +3,11 @@
 use bytes::Bytes;
 use client::KeyRange;
 use client::entity::detached::{self, Commit, Detached, Proven, Selection, Verdict};
-use client::grpc::PageBudget;
 use client::proto::{self as wire, action::Act};
-use futures_util::{StreamExt, stream};
 
 use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
+use crate::first_page::first_page;
 use crate::memory::page_values;
 use crate::proto::{
     CommitRequest, CommitResponse, KeyValue, Operation, Read, ReadRequest, ReadResponse, ReadResult, Write,
@@ -33,15 +32,9 @@ pub(crate) async fn read(call: Call, request: ReadRequest) -> Result<ReadRespons
             .iter()
             .map(|it| read_one(&call, &detached, it, &writes)),
     );
-    let (mut results, mut budget) = (stream::iter(reads).buffered(READS_MAX), PageBudget::default());
-    let mut response = ReadResponse {
-        results: Vec::new(),
-        ticket: detached.ticket(),
-    };
-    while let Some(result) = results.next().await.transpose()?.filter(|it| budget.admit(it)) {
-        response.results.push(result);
-    }
-    Ok(response)
+    let ticket = detached.ticket();
+    let results = first_page(reads).await?;
+    Ok(ReadResponse { results, ticket })
 }
 
 async fn read_one(

@@ -14,6 +14,7 @@ mod entity;
 mod error;
 mod features;
 mod feed;
+mod first_page;
 mod health;
 mod heartbeat;
 mod json;
