@@ -255,6 +255,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The log of {{ $labels.instance }} is twice as long as it is to be."
+          description: "That is expected while this host copies a large shard that is being written."
       - alert: GodwitLeadersChangeOften
         expr: sum(increase(godwit_raft_leaderships_total[1h])) > 4 * max(godwit_shards)
         labels: {severity: warning}

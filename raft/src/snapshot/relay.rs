@@ -97,7 +97,11 @@ impl<'a> Relay<'a> {
         }
         let log = self.log.clone();
         let read = move || log.read(first..last + 1, APPEND_BYTES_MAX);
-        let records = self.outgoing.peers.env().background(read).await.ok()?;
+        let records = self.outgoing.peers.env().background(read).await;
+        let group = self.outgoing.group;
+        let records = records
+            .inspect_err(|error| tracing::warn!(group, %error, "cannot read the log to relay"))
+            .ok()?;
         if records.first()?.index != first {
             return None;
         }
