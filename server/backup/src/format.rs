@@ -32,6 +32,8 @@ const PAIR_BYTES: usize = 32;
 const DECOMPRESSED_BYTES_MAX: u64 = 64 << 20;
 /// The writer closes a frame at this many versions, even if they are empty.
 const FRAME_VERSIONS_MAX: usize = FRAME_BYTES / PAIR_BYTES;
+/// A file is synced after so many bytes. One sync of gigabytes would hold up the WAL of a host on the same disk.
+const SYNC_BYTES: u64 = 16 << 20;
 const ZSTD_LEVEL: i32 = 3;
 /// Only a frame with a very large value is longer. Up to here, a frame is read into one buffer that never grows.
 const USUAL_BYTES_MAX: usize = 2 * FRAME_BYTES;
@@ -220,7 +222,11 @@ impl FrameWriter {
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file()?.write_all(bytes)?;
+        let before = self.written.file_bytes;
         self.written.file_bytes += bytes.len() as u64;
+        if before / SYNC_BYTES < self.written.file_bytes / SYNC_BYTES {
+            self.file()?.sync_data()?;
+        }
         self.written.crc32c = crc32c::crc32c_append(self.written.crc32c, bytes);
         Ok(())
     }
