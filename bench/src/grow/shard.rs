@@ -28,6 +28,8 @@ const SETTINGS: [&str; 5] = [
 const SHORT_RETENTION: &str = "retention_ms=20s";
 /// Well within that retention.
 const BACKUP_PIECE: &str = "--piece-ms=5s";
+/// A move that adapts its rate takes a quarter of an hour on a busy machine.
+const MOVE_RATE: &str = "--move-rate=64MiB";
 /// For the puts that an operation has held up to end.
 const AFTERMATH: Duration = Duration::from_secs(3);
 const PAUSE_MS_MAX: f64 = 1_000.0;
@@ -114,6 +116,7 @@ impl Operation {
                 let spare = hosts.find(|host| cluster.view.shards_on(*host).next().is_none());
                 let to = format!("--to={}", spare.context("no host is spare")?);
                 let from = format!("--from={home}");
+                cluster.command(&["admin", "limits", MOVE_RATE]).await?;
                 cluster
                     .command(&["admin", "move", &id, &from, &to, "--wait"])
                     .await
