@@ -122,8 +122,9 @@ impl Operation {
                     .await
             }
             Self::Backup => {
-                let folder = cluster.scratch()?;
-                let path = folder.path().to_string_lossy();
+                // It goes with the cluster's directory. Deleting it now would block the writer's task for seconds.
+                let folder = cluster.scratch()?.keep();
+                let path = folder.to_string_lossy();
                 cluster.command(&["backup", "create", &path, BACKUP_PIECE]).await
             }
             Self::Erase => cluster.command(&["admin", "erase", "--wait"]).await,
