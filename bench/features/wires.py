@@ -153,6 +153,8 @@ class Json(Wire):
         )
         body = json.dumps(to_json(message))
         head = f"POST {route} HTTP/1.1\r\nHost: {self._address}\r\nContent-Type: application/json\r\n"
+        if route == "/v1/Lock":
+            head += "grpc-timeout: 60S\r\n"  # The last of a long queue may wait beyond the default.
         connection.sendall(f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode())
         self._selector.register(
             connection, selectors.EVENT_READ, (connection, call, buffer, self._parse(call, buffer))
