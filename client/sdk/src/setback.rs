@@ -72,7 +72,9 @@ impl Setback {
 
     /// Whether a host has answered that it cannot serve the request at present.
     pub(crate) fn is_unavailable(&self) -> bool {
-        self.cause.starts_with(Code::Unavailable.as_str_name())
+        [Code::Unavailable, Code::Overloaded]
+            .iter()
+            .any(|code| self.cause.starts_with(code.as_str_name()))
     }
 }
 

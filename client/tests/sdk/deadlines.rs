@@ -113,6 +113,29 @@ async fn an_unanswered_last_attempt_does_not_hide_why_a_host_is_unavailable() {
 }
 
 #[tokio::test]
+async fn an_unanswered_last_attempt_does_not_hide_why_a_host_is_overloaded() {
+    let setup = setup().await;
+    setup.cluster.inject(Fault::Refuse(Code::Overloaded));
+    setup.silence(&Fault::SilentBefore);
+    let seen = setup.cluster.seen().len();
+    let mut get = std::pin::pin!(setup.client.get("k"));
+    // The second attempt follows a pause.
+    let pausing = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            setup.clock.advance(Duration::from_millis(1));
+        }
+    };
+    tokio::select! {
+        outcome = &mut get => panic!("answered by a silent host: {outcome:?}"),
+        () = setup.cluster.saw(seen + 2) => {}
+        () = pausing => {}
+    }
+    let error = setup.clock.drive(STEP, get).await.unwrap_err().to_string();
+    assert!(error.contains("before that, CODE_OVERLOADED"), "{error}");
+}
+
+#[tokio::test]
 async fn the_map_is_had_from_another_host_before_a_silent_one_is_given_up() {
     let setup = setup_of(2).await;
     setup.cluster.keep_map(1);
