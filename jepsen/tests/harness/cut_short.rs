@@ -59,9 +59,9 @@ fn hosts_below(folder: &Path) -> Vec<u32> {
     hosts.collect()
 }
 
-/// Waits until the number of hosts that run is as wanted.
-fn wait_for_hosts(run: &mut Child, folder: &Path, is_wanted: impl Fn(usize) -> bool) {
-    while !is_wanted(hosts_below(folder).len()) {
+/// Waits for a condition while the run goes on.
+fn wait_until(run: &mut Child, mut is_met: impl FnMut() -> bool) {
+    while !is_met() {
         assert!(run.try_wait().unwrap().is_none(), "the run ended too early");
         thread::sleep(LOOK_PAUSE);
     }
@@ -103,9 +103,14 @@ fn a_fault_that_the_machine_cannot_do_makes_a_run_invalid() {
 fn an_interrupt_ends_faults_and_rounds_and_is_no_violation() {
     let (_kept, folder) = new_folder();
     let mut run = start(&folder, "kill-random", &["--rounds", "2"]);
-    wait_for_hosts(&mut run, &folder, |count| count == HOSTS);
-    // One was killed: faults have begun.
-    wait_for_hosts(&mut run, &folder, |count| count < HOSTS);
+    let mut hosts = Vec::new();
+    wait_until(&mut run, || {
+        hosts = hosts_below(&folder);
+        hosts.len() == HOSTS
+    });
+    // One was killed: faults have begun. A count would not show that, since a process has no command line during `exec`.
+    let has_ended = |id: &u32| !Path::new(&format!("/proc/{id}")).exists();
+    wait_until(&mut run, || hosts.iter().any(has_ended));
     // A terminal tells the whole group.
     tell("-INT", -i64::from(run.id()));
     let (said, is_good) = end_of(run);
@@ -119,7 +124,7 @@ fn an_interrupt_ends_faults_and_rounds_and_is_no_violation() {
 fn a_run_that_is_terminated_takes_its_hosts_with_it() {
     let (_kept, folder) = new_folder();
     let mut run = start(&folder, "none", &[]);
-    wait_for_hosts(&mut run, &folder, |count| count > 0);
+    wait_until(&mut run, || !hosts_below(&folder).is_empty());
     tell("-TERM", i64::from(run.id()));
     let (said, is_good) = end_of(run);
     assert!(!is_good && said.contains("interrupted"), "{said}");
