@@ -316,7 +316,7 @@ impl Models {
         let is_compared = over.is_some() || self.term.config().balancer.model_file.is_none();
         let chosen = match choice {
             GateChoice::Rule(rule) if is_compared => {
-                tracing::info!(%rule, "validation chose a rule");
+                tracing::info!(policy = %rule, "validation chose a simple policy");
                 let at_ms = self.term.now_ms();
                 Some(ChosenRule { rule, over, at_ms })
             }

@@ -29,7 +29,7 @@ pub enum SimpleRule {
 
 /// A name that none of [`SimpleRule::ALL`] has.
 #[derive(Debug, thiserror::Error)]
-#[error("no rule is called {0:?}")]
+#[error("no simple policy is called {0:?}")]
 pub struct UnknownRule(String);
 
 impl SimpleRule {

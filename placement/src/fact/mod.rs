@@ -362,6 +362,12 @@ impl Fact {
             } if version < ClusterVersion::DEGRADED_HOSTS => {
                 format!("{host} is short of memory or has a slow disk")
             }
+            Self::MoverRuleLearned { name } => {
+                format!("collection {name} has learned a new rule for moving its entities")
+            }
+            Self::MoverRuleFixed { name } => {
+                format!("collection {name} is back at the fixed rule for moving its entities")
+            }
             _ => self.to_string(),
         }
     }

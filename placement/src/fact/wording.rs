@@ -184,11 +184,11 @@ impl fmt::Display for Fact {
             Self::MoverResumed => write!(f, "moves of entities are resumed"),
             Self::MoverRuleLearned { name } => write!(
                 f,
-                "collection {name} has learned a new rule for moving its entities"
+                "collection {name} has learned a new criterion for moving its entities"
             ),
             Self::MoverRuleFixed { name } => write!(
                 f,
-                "collection {name} is back at the fixed rule for moving its entities"
+                "collection {name} is back at the fixed criterion for moving its entities"
             ),
             Self::AuthChanged { change } => write!(f, "{change}"),
             Self::RealmRestored {

@@ -57,7 +57,7 @@ function collections({ collections, silent_hosts }) {
     too_large.toLocaleString("en"),
     rule ? sentence(rule) : "",
   ]);
-  const headings = ["Collection", "Entities by region", "Accesses", "Served locally", "Moves", "Own shards", "Refused as too large", "Rule"];
+  const headings = ["Collection", "Entities by region", "Accesses", "Served locally", "Moves", "Own shards", "Refused as too large", "Move criterion"];
   const silent = silent_hosts.map(({ host_id, age_s }) =>
     `host ${host_id} (${age_s === null ? "never heard" : `last heard ${duration(age_s * 1e6)} ago`})`);
   // On a narrow screen each cell is a line, under its heading.

@@ -206,8 +206,8 @@ pub(crate) fn migration_cause(migration: &MigrationStatus) -> String {
 /// A collection's rule without its weights. Its description has the form `NAME: TEXT`.
 pub(crate) fn mover_rule(description: &str) -> String {
     match description.split_once(": ") {
-        Some(("fixed", text)) => format!("the fixed rule: {text}"),
-        Some((_, text)) => format!("a learned rule: {text}"),
+        Some(("fixed", text)) => format!("the fixed criterion: {text}"),
+        Some((_, text)) => format!("a learned criterion: {text}"),
         None => description.to_owned(),
     }
 }
@@ -391,7 +391,7 @@ mod tests {
         );
         assert_eq!(
             mover_rule("learned 8/0/0: an entity moves"),
-            "a learned rule: an entity moves"
+            "a learned criterion: an entity moves"
         );
     }
 }

@@ -99,8 +99,8 @@ pub struct SimulateArgs {
     /// Let policies move only homes, among the first voters
     #[arg(long, conflicts_with = "replicas")]
     pub homes_only: bool,
-    /// Treat each key as an entity (each user, with --column data_id=user_id), and compare rules for moving entities.
-    /// The middle third of the trace chooses the learned rule, and the last third is scored
+    /// Treat each key as an entity (each user, with --column data_id=user_id), and compare move criteria.
+    /// The middle third of the trace chooses the learned criterion, and the last third is scored
     #[arg(long, conflicts_with_all = ["model", "policy", "shards", "split_at", "voters", "window_min", "history", "lease_reads", "replicas", "homes_only"])]
     pub entities: bool,
     /// Replay each row as a session of this many accesses, 0.5 s apart

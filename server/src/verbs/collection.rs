@@ -129,7 +129,7 @@ fn listing(collections: &[Listed]) -> Output {
         numbers("moves"),
         numbers("own shards"),
         numbers("too large"),
-        words("rule"),
+        words("criterion"),
         numbers("saves"),
     ];
     let text = match collections.is_empty() {

@@ -41,7 +41,7 @@ pub(super) fn listing(study: &EntityStudy) -> String {
     let adoption = match study.choice.rule == rule {
         true => String::new(),
         false => format!(
-            " A cluster would keep the fixed rule so far: it needs clear evidence from {ENTITIES_MIN} entities, and \
+            " A cluster would keep the fixed criterion so far: it needs clear evidence from {ENTITIES_MIN} entities, and \
              {entities} were used from another region."
         ),
     };

@@ -178,7 +178,7 @@ impl<'a> Replay<'a> {
         if form == Form::Entities {
             report.add("entities: moves", deployment.collection().await?.moves as f64);
             report.add(
-                "entities: a rule was learned",
+                "entities: a criterion was learned",
                 deployment.has_learned().await?.into(),
             );
         }

@@ -146,7 +146,7 @@ impl Strangers<'_> {
         let was_learned = before.rule.as_ref().is_some_and(|rule| rule.learned);
         let [alone, disturbed] = latencies.map(|all| all.iter().sum::<f64>() / all.len() as f64);
         for (figure, value) in [
-            ("began under a learned rule", f64::from(was_learned)),
+            ("began under a learned criterion", f64::from(was_learned)),
             ("entities moved, returns included", moves as f64),
             ("owners' mean without it, ms", alone),
             ("owners' mean with it, ms", disturbed),

@@ -43,13 +43,13 @@ pub(super) async fn follow_travelers(
     let remote = travel(traffic, fixed, interval).await;
     add_figures(report, "", remote, FOLLOWED_WITHIN_FIXED);
     let is_fixed = !deployment.has_learned().await?;
-    report.at_least("travel: measured before the rule changed", is_fixed.into(), 1.0);
+    report.at_least("travel: measured before the criterion changed", is_fixed.into(), 1.0);
 
     let started = Instant::now();
     travel(traffic, teachers, interval).await;
     let has_learned = !teachers.is_empty() && wait_until_learned(deployment).await?;
     report.add("travel: teachers", teachers.len() as f64);
-    report.at_least("travel: a rule was learned", has_learned.into(), 1.0);
+    report.at_least("travel: a criterion was learned", has_learned.into(), 1.0);
     if has_learned {
         report.add("travel: learned within, s", started.elapsed().as_secs_f64());
         // Homes hear of the rule with their next shard map.

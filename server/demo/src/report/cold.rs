@@ -59,7 +59,7 @@ impl ColdStart {
                     format!("The cluster trained its own model, which took over after {hours} hours.")
                 }
                 None => {
-                    "No model took over. One needs two days of accesses, and must beat every simple rule."
+                    "No model took over. One needs two days of accesses, and must beat every simple policy."
                         .to_owned()
                 }
             });

@@ -250,7 +250,7 @@ fn head_room(report: &DemoReport) -> String {
     if rows.is_empty() {
         String::new()
     } else {
-        table(&["rule", "local accesses", "mean RTT ms"], &rows)
+        table(&["policy", "local accesses", "mean RTT ms"], &rows)
     }
 }
 

@@ -51,7 +51,7 @@ async fn sessions_teach_a_move_at_the_first_access_and_a_job_then_moves_few() {
     eventually("every host knows the rule", || async {
         let explained = sh.run(&format!("g collection explain users/{last}"));
         explained
-            .contains("under the fixed rule")
+            .contains("under the fixed criterion")
             .then_some(())
             .ok_or(explained)
     })

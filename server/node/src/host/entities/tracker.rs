@@ -228,9 +228,9 @@ pub(crate) fn rule_status(choice: Option<&MoverChoice>) -> MoverRule {
         [choice.latency_micros, choice.fixed_latency_micros].map(|it| it as f64 / 1e3);
     let evidence = match rule {
         MoveRule::Fixed if entities == 0 => "nothing is learned yet".to_owned(),
-        MoveRule::Fixed => format!("no other rule is clearly better for {entities} sampled entities"),
+        MoveRule::Fixed => format!("no other criterion is clearly better for {entities} sampled entities"),
         MoveRule::Weighted(_) => format!(
-            "{entities} sampled entities would wait {latency_ms:.1} ms on average, and {fixed_ms:.1} ms under the fixed rule"
+            "{entities} sampled entities would wait {latency_ms:.1} ms on average, and {fixed_ms:.1} ms under the fixed criterion"
         ),
     };
     MoverRule {
