@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from typing import NamedTuple
 
 from ._transport import Transport
@@ -17,7 +17,8 @@ PAGE_TIME_S = 3.0
 
 
 class Page(NamedTuple):
-    pairs: list[KeyValue]
+    pairs: Iterator[KeyValue]
+    """Decoded on demand, since a page of new objects would start the garbage collector."""
     resume_token: bytes
     """For an entity's `changes`."""
 
@@ -36,7 +37,7 @@ async def pages(
             own = await transport.call(lambda stub: stub.EntityScan, request)
             pairs, bound, resume_token = own.pairs, own.next, own.resume_token
         wanted -= len(pairs)
-        yield Page([decode_pair(pair) for pair in pairs], resume_token)
+        yield Page(map(decode_pair, pairs), resume_token)
         if not bound:
             return
         if request.reverse:

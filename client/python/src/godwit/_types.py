@@ -2,7 +2,7 @@
 
 import math
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from ._errors import GodwitError, InvalidError
 from .store.v1 import store_pb2 as pb
@@ -145,18 +145,25 @@ def read_options(read: ReadMode | None) -> pb.ReadOptions | None:
     return pb.ReadOptions(mode=getattr(pb.ReadOptions, read.upper()))
 
 
+class _Draft:
+    """A `KeyValue` that is not frozen yet."""
+
+    __slots__ = KeyValue.__slots__
+
+
 def decode_pair(pair: pb.KeyValue) -> KeyValue:
-    expires_at = pair.expires_at_ms / 1_000 or None
-    return KeyValue(
-        pair.key,
-        pair.value,
-        pair.create_revision,
-        pair.mod_revision,
-        pair.version,
-        pair.lease,
-        expires_at,
-        pair.token,
-    )
+    """Avoids the constructor, which calls `object.__setattr__` for each field and doubles a scan's cost."""
+    draft: Any = _Draft()
+    draft.key = pair.key
+    draft.value = pair.value
+    draft.create_revision = pair.create_revision
+    draft.mod_revision = pair.mod_revision
+    draft.version = pair.version
+    draft.lease = pair.lease
+    draft.expires_at = pair.expires_at_ms / 1_000 or None
+    draft.token = pair.token
+    draft.__class__ = KeyValue
+    return draft  # type: ignore[no-any-return]
 
 
 def decode_leader(response: pb.LeaderResponse) -> Leader | None:
