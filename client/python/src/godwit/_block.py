@@ -56,7 +56,7 @@ class Guarded:
             raise RuntimeError("a block can be entered only once")
         # Without a `with` statement, as in an `ExitStack`, the block lasts at most as long as `self`.
         held = (self._bound_exit and self._bound_exit()) or self
-        self._guard = weakref.finalize(held, functools.partial(_call_in, loop, end))
+        self._guard = weakref.finalize(held, functools.partial(call_in, loop, end))
         self._guard.atexit = False
 
     def _fire(self) -> None:
@@ -127,6 +127,6 @@ async def _finish(
         raise loss
 
 
-def _call_in(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
+def call_in(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
     with suppress(RuntimeError):  # The loop is closed, and its tasks have ended.
         loop.call_soon_threadsafe(function)

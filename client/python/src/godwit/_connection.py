@@ -4,17 +4,16 @@ Calls use grpcio's futures, whose channels, unlike those of `grpc.aio`, are not 
 relay they block.
 """
 
-import asyncio
 import enum
 import threading
 import time
-import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
 import grpc
 
+from ._calls import Calls, result_of
 from ._credentials import Credentials
 from ._errors import GodwitError, UnavailableError, from_status
 from ._relay import current
@@ -71,13 +70,13 @@ class Connection:
         self.stub = StoreStub(self._channel)
         self.opened_at = time.monotonic()
         self.features: set[str] = set()
-        self.calls: weakref.WeakSet[object] = weakref.WeakSet()
-        """The calls and streams in progress."""
+        self.calls = Calls()
         self._is_closed = False
 
     def close(self) -> None:
         """Calls in progress raise `UnavailableError`."""
         self._is_closed = True
+        self.calls.end_lingering()
         self._channel.close()
 
     async def send(
@@ -90,12 +89,9 @@ class Connection:
         """Makes one attempt."""
         if current.loop:
             return self._send_blocking(method, request, timeout, caller)
-        call = method.future(request, timeout=timeout, metadata=self._metadata + caller)
-        self.calls.add(call)
-        try:
-            return await _result(call)
-        finally:
-            self.calls.discard(call)
+        return await self.calls.wait(
+            method.future(request, timeout=timeout, metadata=self._metadata + caller)
+        )
 
     async def announced_version(self, timeout: float) -> int | None:
         """The cluster version that the host is prepared for, which it sends with the Rust SDK's shard map."""
@@ -103,7 +99,7 @@ class Connection:
             method: grpc.UnaryUnaryMultiCallable[bytes, bytes]
             method = self._channel.unary_unary("/godwit.v1.Kv/ShardMap")
             call = method.future(b"", timeout=timeout, metadata=self._metadata)
-            await _result(call)
+            await result_of(call)
         except (GodwitError, ValueError):  # grpcio raises the latter on a closed channel.
             return None
         versions = (value for key, value in call.initial_metadata() if key == ANNOUNCED_VERSION_HEADER)
@@ -114,7 +110,7 @@ class Connection:
         try:
             method: grpc.UnaryUnaryMultiCallable[bytes, bytes]
             method = self._channel.unary_unary("/grpc.health.v1.Health/Check")
-            status = await _result(method.future(b"", timeout=HEALTH_TIMEOUT_S))
+            status = await result_of(method.future(b"", timeout=HEALTH_TIMEOUT_S))
         except (UnavailableError, ValueError):  # grpcio raises the latter on a closed channel.
             return Health.SILENT
         except GodwitError:
@@ -155,12 +151,3 @@ def settle(outcome: Future[T], receive: Callable[[], T]) -> None:
             outcome.set_exception(from_status(error.with_traceback(None)))
         except Exception as error:
             outcome.set_exception(error)
-
-
-async def _result(call: "grpc.Future[T]") -> T:
-    outcome: Future[T] = Future()
-    call.add_done_callback(lambda _: settle(outcome, call.result))
-    try:
-        return await asyncio.wrap_future(outcome)
-    finally:
-        call.cancel()
