@@ -61,14 +61,18 @@ pub fn do_without_huge_pages() -> io::Result<()> {
 
 /// Lets the allocator of a host with little memory return freed memory sooner, unless the operator has chosen a delay.
 ///
-/// By default mimalloc keeps it for a second, which under large writes is more than such a host uses.
+/// By default mimalloc keeps it for a second, which under large writes is more than such a host uses. Even 10 ms add
+/// 60 MiB to a replica that is catching up.
 pub(crate) fn fit_allocator_to(memory_bytes_max: u64) {
-    const SMALL_MEMORY_BYTES: u64 = 1 << 30;
-    const PURGE_DELAY_MS: std::ffi::c_long = 10;
-    if (1..SMALL_MEMORY_BYTES).contains(&memory_bytes_max)
-        && std::env::var_os("MIMALLOC_PURGE_DELAY").is_none()
-    {
-        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MS);
+    const TINY_BYTES_MAX: u64 = 256 << 20;
+    const SMALL_BYTES: u64 = 1 << 30;
+    let delay_ms = match memory_bytes_max {
+        0 | SMALL_BYTES.. => return,
+        ..=TINY_BYTES_MAX => 0,
+        _ => 10,
+    };
+    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, delay_ms);
     }
 }
 
