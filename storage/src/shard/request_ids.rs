@@ -11,13 +11,13 @@
 //! The records share the session table of the file and of snapshots, under longer keys. A key begins with the
 //! time of execution, so that a checkpoint appends at one place and deletes at another.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
+use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut};
 
 use super::fingerprint::Fingerprint;
 use super::machine::{Refusal, State};
+use super::mvcc::key_map::KeyMap;
 use super::record::{OutcomeBody, SessionBody};
 use super::session::{Effect, Remembered, effect, effect_code};
 
@@ -57,14 +57,15 @@ fn parse(id: &[u8]) -> Option<Id> {
     }
 }
 
-/// The id with all but its first bytes set to `filler`.
-fn padded(mut id: Id, kept: usize, filler: u8) -> Id {
-    id[kept..].fill(filler);
-    id
+/// The first id that begins with `prefix`.
+fn first_with(prefix: &[u8]) -> Id {
+    let mut first = Id::default();
+    first[..prefix.len()].copy_from_slice(prefix);
+    first
 }
 
 /// The key of a stored record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequestKey {
     executed_ms: u64,
     id: Id,
@@ -84,16 +85,57 @@ impl RequestKey {
     }
 }
 
+/// An outcome and its time. Padding would add a seventh to an entry of the table.
+#[derive(Debug, Clone, Copy)]
+#[repr(C, packed)]
+struct Execution {
+    at_ms: u64,
+    revision: u64,
+    sum: i64,
+    kind: u8,
+}
+
+impl Execution {
+    fn new(at_ms: u64, outcome: Remembered) -> Self {
+        let body = outcome.body(0);
+        Self {
+            at_ms,
+            revision: body.revision,
+            sum: body.sum,
+            kind: body.kind.try_into().expect("there are few kinds of outcomes"),
+        }
+    }
+
+    fn outcome(self) -> Remembered {
+        let body = OutcomeBody {
+            kind: self.kind.into(),
+            sum: self.sum,
+            ..OutcomeBody::default()
+        };
+        Remembered {
+            effect: effect(&body).expect("the kind is that of an outcome"),
+            revision: self.revision,
+        }
+    }
+
+    fn key(self, id: Id) -> RequestKey {
+        RequestKey {
+            executed_ms: self.at_ms,
+            id,
+        }
+    }
+}
+
 /// The recently executed requests of a shard.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RequestIds {
-    /// With the time of execution.
-    outcomes: BTreeMap<Id, (Remembered, u64)>,
-    /// Exactly one key for each outcome.
-    by_age: BTreeSet<RequestKey>,
-    /// Added since the last checkpoint. One that is removed before the next never reaches the file.
-    added: BTreeSet<RequestKey>,
-    /// Other keys at which the file may differ.
+    executions: KeyMap<Execution, Id>,
+    /// Exactly one key for each execution.
+    by_age: KeyMap<(), RequestKey>,
+    count: usize,
+    /// The file has no key from this time on. So one that comes and goes between two checkpoints never reaches it.
+    unsaved_from_ms: u64,
+    /// The earlier keys at which the file may differ.
     changed: BTreeSet<RequestKey>,
 }
 
@@ -118,7 +160,7 @@ impl State {
 impl super::ShardStore {
     /// Whether new request ids are refused, but for the reserve and for lanes that the shard knows.
     pub fn is_full_of_request_ids(&self) -> bool {
-        self.shared.read().state.request_ids.outcomes.len() >= REQUEST_IDS_MAX
+        self.shared.read().state.request_ids.count >= REQUEST_IDS_MAX
     }
 }
 
@@ -129,16 +171,15 @@ impl RequestIds {
             return Ok(None);
         }
         let (is_numbered, id) = (is_numbered(id), parse(id).ok_or(Refusal::Invalid)?);
-        if let Some((outcome, _)) = self.outcomes.get(&id) {
-            return Ok(Some(*outcome));
+        if let Some((_, execution)) = self.executions.find(&id) {
+            return Ok(Some(execution.outcome()));
         }
-        let namesakes = padded(id, NAME_BYTES, 0)..=padded(id, NAME_BYTES, u8::MAX);
-        match self.outcomes.range(namesakes).next_back() {
-            Some((last, _)) if is_numbered && *last < padded(id, NAME_BYTES + NUMBER_BYTES, 0) => Ok(None),
+        match self.starting_with(&id[..NAME_BYTES]).last() {
+            Some((last, _)) if is_numbered && last < first_with(&id[..NAME_BYTES + NUMBER_BYTES]) => Ok(None),
             // Seeded bug B180: a late copy of a lane's earlier write is executed.
             Some(_) if is_numbered && crate::seeded_bug::is_on("B180") => Ok(None),
             Some(_) => Err(Refusal::RequestIdReused),
-            None if self.outcomes.len() < REQUEST_IDS_MAX + reserve => Ok(None),
+            None if self.count < REQUEST_IDS_MAX + reserve => Ok(None),
             None => Err(Refusal::TooManyRequestIds),
         }
     }
@@ -148,21 +189,21 @@ impl RequestIds {
             return;
         };
         // A merge or an entity's move can have brought several, and later ones too.
-        let earlier = padded(id, NAME_BYTES, 0)..id;
-        while is_numbered && let Some((&id, &(_, executed_ms))) = self.outcomes.range(earlier.clone()).next()
+        let earliest = |table: &Self| table.starting_with(&id[..NAME_BYTES]).next();
+        while is_numbered && let Some((earlier, execution)) = earliest(self).filter(|(other, _)| *other < id)
         {
-            self.remove(RequestKey { executed_ms, id });
+            self.remove(execution.key(earlier));
         }
         let key = RequestKey { executed_ms, id };
         if self.insert(key, outcome) {
-            self.added.insert(key);
+            self.note_change(key);
         }
     }
 
     pub(crate) fn expire(&mut self, now_ms: u64) {
         let is_expired = |key: &RequestKey| now_ms.saturating_sub(key.executed_ms) > REQUEST_ID_LIFE_MS;
         for _ in 0..EXPIRED_PER_ENTRY_MAX {
-            let Some(key) = self.by_age.first().copied().filter(is_expired) else {
+            let Some(key) = self.by_age.keys().next().copied().filter(is_expired) else {
                 return;
             };
             self.remove(key);
@@ -171,42 +212,40 @@ impl RequestIds {
 
     /// Adds so many more ids to a copy that is to be written whole; false if it had all.
     pub(crate) fn copy_into(&self, copy: &mut Self, ids_max: usize) -> bool {
-        let (after, before) = (
-            copy.by_age.last().copied().map_or(Unbounded, Excluded),
-            copy.count(),
-        );
-        for key in self.by_age.range((after, Unbounded)).take(ids_max) {
-            copy.insert(*key, self.outcomes[&key.id].0);
+        let (last, before) = (copy.by_age.keys().next_back().copied(), copy.count);
+        let first = last.unwrap_or_default();
+        let rest = self.by_age.at_or_after(&first).map(|(key, ())| *key);
+        for key in rest.filter(|key| Some(*key) != last).take(ids_max) {
+            copy.insert_saved(key, self.outcome_of(&key));
         }
-        copy.count() > before
+        copy.count > before
     }
 
     fn absorb(&mut self, other: &Self, to_own_clock: impl Fn(u64) -> u64) {
-        for key in &other.by_age {
-            self.remember(&key.id, to_own_clock(key.executed_ms), other.outcomes[&key.id].0);
+        for key in other.by_age.keys() {
+            self.remember(&key.id, to_own_clock(key.executed_ms), other.outcome_of(key));
         }
     }
 
     /// Ages replace times, since each shard has its own clock. Revisions mean nothing in another shard.
     pub(crate) fn export(&self, prefix: [u8; 8], now_ms: u64) -> Option<Vec<u8>> {
-        let (mut first, mut exported) = (Id::default(), Vec::new());
-        first[..prefix.len()].copy_from_slice(&prefix);
-        let mut ids = self
-            .outcomes
-            .range(first..)
-            .take_while(|(id, _)| id.starts_with(&prefix));
-        for (id, (outcome, executed_ms)) in ids.by_ref().take(EXPORTED_IDS_MAX) {
-            let body = outcome.body(0);
-            exported.put_slice(id);
-            exported.put_u32(now_ms.saturating_sub(*executed_ms).try_into().unwrap_or(u32::MAX));
-            exported.put_u32(body.kind);
-            exported.put_i64(body.sum);
+        let (mut ids, mut exported) = (self.starting_with(&prefix), Vec::new());
+        for (id, execution) in ids.by_ref().take(EXPORTED_IDS_MAX) {
+            exported.put_slice(&id);
+            exported.put_u32(
+                now_ms
+                    .saturating_sub(execution.at_ms)
+                    .try_into()
+                    .unwrap_or(u32::MAX),
+            );
+            exported.put_u32(execution.kind.into());
+            exported.put_i64(execution.sum);
         }
         ids.next().is_none().then_some(exported)
     }
 
     pub(crate) fn has_room_for(&self, exported: &[u8]) -> bool {
-        exported.is_empty() || self.outcomes.len() + exported.len() / EXPORTED_ID_BYTES <= REQUEST_IDS_MAX
+        exported.is_empty() || self.count + exported.len() / EXPORTED_ID_BYTES <= REQUEST_IDS_MAX
     }
 
     /// Skips malformed records.
@@ -230,20 +269,21 @@ impl RequestIds {
 
     /// When the last add was executed, whose result is a key's value.
     pub(crate) fn last_add_ms(&self) -> Option<u64> {
-        let adds = self
-            .outcomes
-            .values()
-            .filter(|(it, _)| matches!(it.effect, Effect::Added(_)));
-        adds.map(|(_, executed_ms)| *executed_ms).max()
+        let all = self.starting_with(&[]).map(|(_, execution)| execution);
+        let adds = all.filter(|it| matches!(it.outcome().effect, Effect::Added(_)));
+        adds.map(|it| it.at_ms).max()
     }
 
     /// Whether an id is left that was executed by that time.
     pub(crate) fn has_any_through(&self, at_ms: u64) -> bool {
-        self.by_age.first().is_some_and(|key| key.executed_ms <= at_ms)
+        self.by_age
+            .keys()
+            .next()
+            .is_some_and(|key| key.executed_ms <= at_ms)
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.outcomes.len() as u64
+        self.count as u64
     }
 
     /// The records to write at a checkpoint; `None`: to delete.
@@ -251,13 +291,21 @@ impl RequestIds {
     /// The newest comes first. Ids lie just before the first session, and if that record exceeds a page, redb gives a
     /// page of its own to each key that is inserted next to it.
     pub(crate) fn take_changed(&mut self) -> Vec<(RequestKey, Option<Remembered>)> {
-        self.changed.append(&mut self.added);
-        let changed = std::mem::take(&mut self.changed).into_iter().rev();
-        let outcome_at = |key: RequestKey| {
-            let (outcome, executed_ms) = self.outcomes.get(&key.id)?;
-            (*executed_ms == key.executed_ms).then_some(*outcome)
+        let first = RequestKey {
+            executed_ms: self.unsaved_from_ms,
+            id: Id::default(),
         };
-        changed.map(|key| (key, outcome_at(key))).collect()
+        let added = self.by_age.at_or_after(&first).map(|(key, ())| *key);
+        let changed = std::mem::take(&mut self.changed).into_iter().chain(added).rev();
+        let outcome_at = |key: RequestKey| {
+            let (_, execution) = self.executions.find(&key.id)?;
+            (execution.key(key.id) == key).then(|| execution.outcome())
+        };
+        let records = Vec::from_iter(changed.map(|key| (key, outcome_at(key))));
+        if let Some((newest, _)) = records.first() {
+            self.note_saved(newest);
+        }
+        records
     }
 
     /// Takes back the keys of a checkpoint that was not written.
@@ -267,8 +315,8 @@ impl RequestIds {
 
     pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, SessionBody)> {
         self.by_age
-            .iter()
-            .map(|key| (key.encode(), record_of(self.outcomes[&key.id].0)))
+            .keys()
+            .map(|key| (key.encode(), record_of(self.outcome_of(key))))
     }
 
     /// Adds a stored record; false if it is malformed.
@@ -277,13 +325,13 @@ impl RequestIds {
             return false;
         };
         let revision = outcome.revision;
-        effect(outcome).is_some_and(|effect| self.insert(key, Remembered { effect, revision }))
+        effect(outcome).is_some_and(|effect| self.insert_saved(key, Remembered { effect, revision }))
     }
 
     /// An empty table adds nothing, so that scrubs agree with builds that have none.
     pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
-        self.by_age.iter().fold(print, |print, key| {
-            let outcome = self.outcomes[&key.id].0;
+        self.by_age.keys().fold(print, |print, key| {
+            let outcome = self.outcome_of(key);
             let print = print.number(key.executed_ms).bytes(&key.id);
             print
                 .number(effect_code(outcome.effect).into())
@@ -291,19 +339,48 @@ impl RequestIds {
         })
     }
 
+    fn starting_with(&self, prefix: &[u8]) -> impl Iterator<Item = (Id, Execution)> + use<'_> {
+        let (first, length) = (first_with(prefix), prefix.len());
+        let all = self.executions.at_or_after(&first).map(|(id, it)| (*id, *it));
+        all.take_while(move |(id, _)| id[..length] == first[..length])
+    }
+
+    fn outcome_of(&self, key: &RequestKey) -> Remembered {
+        let (_, execution) = self.executions.find(&key.id).expect("each key has its execution");
+        execution.outcome()
+    }
+
+    /// False if the id is known.
     fn insert(&mut self, key: RequestKey, outcome: Remembered) -> bool {
-        let is_new = !self.outcomes.contains_key(&key.id);
+        let execution = Execution::new(key.executed_ms, outcome);
+        let is_new = self
+            .executions
+            .upsert(key.id, |_, known| (Some(execution), known.is_none()));
         if is_new {
-            self.outcomes.insert(key.id, (outcome, key.executed_ms));
-            self.by_age.insert(key);
+            self.by_age.upsert(key, |_, _| (Some(()), ()));
+            self.count += 1;
         }
         is_new
     }
 
+    fn insert_saved(&mut self, key: RequestKey, outcome: Remembered) -> bool {
+        self.note_saved(&key);
+        self.insert(key, outcome)
+    }
+
     fn remove(&mut self, key: RequestKey) {
         self.by_age.remove(&key);
-        self.outcomes.remove(&key.id);
-        if !self.added.remove(&key) {
+        self.executions.remove(&key.id);
+        self.count -= 1;
+        self.note_change(key);
+    }
+
+    fn note_saved(&mut self, key: &RequestKey) {
+        self.unsaved_from_ms = self.unsaved_from_ms.max(key.executed_ms.saturating_add(1));
+    }
+
+    fn note_change(&mut self, key: RequestKey) {
+        if key.executed_ms < self.unsaved_from_ms {
             self.changed.insert(key);
         }
     }
@@ -347,6 +424,8 @@ fn kind_and_number(record: &[u8]) -> Option<(u32, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -367,12 +446,8 @@ mod tests {
 
     #[test]
     fn a_full_table_refuses_new_ids_and_forgets_none() {
-        let full = RequestIds {
-            outcomes: (0..REQUEST_IDS_MAX)
-                .map(|name| (id(name, 0), (outcome(1), 0)))
-                .collect(),
-            ..RequestIds::default()
-        };
+        let mut full = RequestIds::default();
+        (0..REQUEST_IDS_MAX).for_each(|name| full.remember(&id(name, 0), 0, outcome(1)));
         assert_eq!(
             full.admit(&id(REQUEST_IDS_MAX, 0), 0),
             Err(Refusal::TooManyRequestIds)
@@ -381,6 +456,22 @@ mod tests {
         assert_eq!(full.admit(&id(REQUEST_IDS_MAX, 0), 1), Ok(None));
         assert_eq!(full.admit(b"", 0), Ok(None));
         assert_eq!(full.admit(b"short", 0), Err(Refusal::Invalid));
+    }
+
+    #[test]
+    fn an_id_takes_under_100_bytes_before_and_after_a_checkpoint() {
+        const IDS: u64 = 100_000;
+        let (mut table, mut chance) = (RequestIds::default(), crate::seed::SplitMix64::new(1));
+        for number in 0..IDS {
+            let name = chance.below(u64::MAX) as usize;
+            table.remember(&id(name, 0), number / 20, outcome(number));
+            if number == IDS / 2 {
+                assert_eq!(table.take_changed().len() as u64, number + 1);
+            }
+        }
+        assert!(table.changed.len() < 20);
+        let bytes = table.executions.leaf_bytes() + table.by_age.leaf_bytes();
+        assert!(bytes as u64 / IDS < 100, "{bytes}");
     }
 
     fn numbered(lane: usize, number: u8, content: u8) -> Vec<u8> {
@@ -400,8 +491,7 @@ mod tests {
             table.remember(&numbered(0, number, 0), 0, outcome(number.into()));
         }
         assert_eq!((table.count(), table.take_changed().len()), (1, 1));
-        let others = (1..REQUEST_IDS_MAX).map(|name| (id(name, 0), (outcome(1), 0)));
-        table.outcomes.extend(others);
+        (1..REQUEST_IDS_MAX).for_each(|name| table.remember(&id(name, 0), 0, outcome(1)));
         assert_eq!(table.admit(&numbered(0, 101, 0), 0), Ok(None));
         assert_eq!(
             table.admit(&numbered(REQUEST_IDS_MAX, 1, 0), 0),

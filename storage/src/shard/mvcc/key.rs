@@ -44,6 +44,12 @@ impl Key {
     }
 }
 
+impl Default for Key {
+    fn default() -> Key {
+        Key::EMPTY
+    }
+}
+
 impl From<&[u8]> for Key {
     /// Copies the key. Never a slice of a log payload, which would keep the whole payload in memory.
     fn from(key: &[u8]) -> Key {

@@ -1,8 +1,8 @@
 //! An ordered map with densely filled leaves, as in a B*-tree.
 //!
 //! The nodes of a [`BTreeMap`] are a third to a half empty, so here it only finds the leaf, a sorted array. A full leaf
-//! passes entries to a neighbor, and splits only if both are full. A sparse leaf is dissolved into its neighbors. All
-//! leaves have one size, so the allocator can reuse any that is freed.
+//! passes entries to a neighbor, and splits only if both are full. A leaf that is under two thirds full is dissolved
+//! into its neighbors. All leaves have one size, so the allocator can reuse any that is freed.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -11,23 +11,21 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use super::key::Key;
 use crate::slice::guard;
 
-/// The index's entries then just fit mimalloc's size class of 3,072 bytes. An exact fit would take the next class.
-const LEAF_ENTRIES: usize = 38;
-/// A leaf with at most this many entries is dissolved if its neighbors have room.
-const SPARSE_ENTRIES: usize = 24;
-/// The room that they must have left, or the next inserts would split them again.
+/// Just below mimalloc's size class of 3,072 bytes, since an exact fit would take the next class.
+const LEAF_BYTES_MAX: usize = 3_071;
+/// The room that the neighbors of a dissolved leaf must have left, or the next inserts would split them again.
 const SPARE_ENTRIES: usize = 4;
 /// A search compares every so many entries first. Unlike those of a binary search, its cache misses overlap.
 const STRIDE: usize = 4;
-const COVERED: &str = "the first leaf starts at the empty key";
+const COVERED: &str = "the first leaf starts at the least key";
 
-type Leaf<V> = Vec<(Key, V)>;
+type Leaf<K, V> = Vec<(K, V)>;
 
-/// A map from keys to `V`.
+/// A map from `K`, whose default is its least value, to `V`.
 #[derive(Debug, Clone)]
-pub(super) struct KeyMap<V> {
-    /// By the start of their ranges. The first starts at the empty key, and only it may be empty.
-    leaves: BTreeMap<Key, Leaf<V>>,
+pub(in crate::shard) struct KeyMap<V, K = Key> {
+    /// By the start of their ranges. The first starts at the least key, and only it may be empty.
+    leaves: BTreeMap<K, Leaf<K, V>>,
 }
 
 impl<V> KeyMap<V> {
@@ -38,48 +36,6 @@ impl<V> KeyMap<V> {
             Some(short) => self.find(&short),
             None => self.find(key),
         }
-    }
-
-    pub(super) fn get_mut(&mut self, key: &Key) -> Option<&mut V> {
-        let leaf = self.leaf_mut(key);
-        search(leaf, key).ok().map(|at| &mut leaf[at].1)
-    }
-
-    /// Calls `change` with the map's own copy of the key and its value. If there is no value, inserts the one that `change`
-    /// returns.
-    pub(super) fn upsert<R>(
-        &mut self,
-        key: Key,
-        change: impl FnOnce(&Key, Option<&mut V>) -> (Option<V>, R),
-    ) -> R {
-        let leaf = self.leaf_mut(&key);
-        let at = match search(leaf, &key) {
-            Ok(at) => {
-                let (own, value) = &mut leaf[at];
-                return change(own, Some(value)).1;
-            }
-            Err(at) => at,
-        };
-        let (value, result) = change(&key, None);
-        match value {
-            Some(value) if leaf.len() < LEAF_ENTRIES => reserved(leaf).insert(at, (key, value)),
-            Some(value) => {
-                self.make_room(&key);
-                let leaf = reserved(self.leaf_mut(&key));
-                leaf.insert(count_below(leaf, &key), (key, value));
-            }
-            None => {}
-        }
-        result
-    }
-
-    pub(super) fn remove(&mut self, key: &Key) -> Option<V> {
-        let leaf = self.leaf_mut(key);
-        let (_, value) = leaf.remove(search(leaf, key).ok()?);
-        if leaf.len() <= SPARSE_ENTRIES {
-            self.dissolve(key);
-        }
-        Some(value)
     }
 
     /// The entries of `[start, end)`.
@@ -127,34 +83,99 @@ impl<V> KeyMap<V> {
     /// After most entries were removed, the remaining leaves are scattered over the allocator's pages, and keep all of them.
     pub(super) fn reallocate(&mut self, start: &Key, entries: usize) -> Option<Key> {
         let mut leaves = self.leaves.range_mut::<Key, _>(start..);
-        for (_, leaf) in leaves.by_ref().take(entries.div_ceil(LEAF_ENTRIES)) {
-            let mut fresh = Vec::with_capacity(LEAF_ENTRIES);
+        for (_, leaf) in leaves.by_ref().take(entries.div_ceil(leaf_entries::<Key, V>())) {
+            let mut fresh = Vec::with_capacity(leaf_entries::<Key, V>());
             fresh.append(leaf);
             *leaf = fresh;
         }
         leaves.next().map(|(next, _)| next.clone())
     }
+}
 
-    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&(Key, V)>
+impl<V, K: Ord + Clone + Default> KeyMap<V, K> {
+    pub(in crate::shard) fn at_or_after<'a>(
+        &'a self,
+        start: &K,
+    ) -> impl DoubleEndedIterator<Item = (&'a K, &'a V)> + use<'a, K, V> {
+        let (own, leaf) = self.leaf(start);
+        let later = self.leaves.range::<K, _>((Excluded(own), Unbounded));
+        let entries = leaf[count_below(leaf, start)..]
+            .iter()
+            .chain(later.flat_map(|(_, leaf)| leaf));
+        entries.map(|(key, value)| (key, value))
+    }
+
+    #[cfg(test)]
+    pub(in crate::shard) fn leaf_bytes(&self) -> usize {
+        self.leaves.len() * (LEAF_BYTES_MAX + size_of::<(K, Leaf<K, V>)>())
+    }
+
+    pub(in crate::shard) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
+        self.leaves.values().flatten().map(|(key, _)| key)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let leaf = self.leaf_mut(key);
+        search(leaf, key).ok().map(|at| &mut leaf[at].1)
+    }
+
+    /// Calls `change` with the map's own copy of the key and its value. If there is no value, inserts the one that `change`
+    /// returns.
+    pub(in crate::shard) fn upsert<R>(
+        &mut self,
+        key: K,
+        change: impl FnOnce(&K, Option<&mut V>) -> (Option<V>, R),
+    ) -> R {
+        let leaf = self.leaf_mut(&key);
+        let at = match search(leaf, &key) {
+            Ok(at) => {
+                let (own, value) = &mut leaf[at];
+                return change(own, Some(value)).1;
+            }
+            Err(at) => at,
+        };
+        let (value, result) = change(&key, None);
+        match value {
+            Some(value) if leaf.len() < leaf_entries::<K, V>() => reserved(leaf).insert(at, (key, value)),
+            Some(value) => {
+                self.make_room(&key);
+                let leaf = reserved(self.leaf_mut(&key));
+                leaf.insert(count_below(leaf, &key), (key, value));
+            }
+            None => {}
+        }
+        result
+    }
+
+    pub(in crate::shard) fn remove(&mut self, key: &K) -> Option<V> {
+        let leaf = self.leaf_mut(key);
+        let (_, value) = leaf.remove(search(leaf, key).ok()?);
+        if leaf.len() < leaf_entries::<K, V>() * 2 / 3 {
+            self.dissolve(key);
+        }
+        Some(value)
+    }
+
+    pub(in crate::shard) fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&(K, V)>
     where
-        Key: Borrow<Q>,
+        K: Borrow<Q>,
     {
         let (_, leaf) = self.leaf(key);
         search(leaf, key).ok().map(|at| &leaf[at])
     }
 
     /// The leaf in which a key belongs, and its start.
-    fn leaf<Q: Ord + ?Sized>(&self, key: &Q) -> (&Key, &Leaf<V>)
+    fn leaf<Q: Ord + ?Sized>(&self, key: &Q) -> (&K, &Leaf<K, V>)
     where
-        Key: Borrow<Q>,
+        K: Borrow<Q>,
     {
         let mut below = self.leaves.range::<Q, _>((Unbounded, Included(key)));
         below.next_back().expect(COVERED)
     }
 
-    fn leaf_mut(&mut self, key: &Key) -> &mut Leaf<V> {
+    fn leaf_mut(&mut self, key: &K) -> &mut Leaf<K, V> {
         self.leaves
-            .range_mut::<Key, _>(..=key)
+            .range_mut::<K, _>(..=key)
             .next_back()
             .expect(COVERED)
             .1
@@ -162,19 +183,19 @@ impl<V> KeyMap<V> {
 
     /// The starts and free entries of the leaf before that of `key`, of that leaf, and of the one after it. A missing
     /// neighbor has no room.
-    fn neighborhood(&self, key: &Key) -> [(Key, usize); 3] {
-        let mut below = self.leaves.range::<Key, _>(..=key);
+    fn neighborhood(&self, key: &K) -> [(K, usize); 3] {
+        let mut below = self.leaves.range::<K, _>(..=key);
         let (own, lower) = (below.next_back(), below.next_back());
-        let upper = self.leaves.range::<Key, _>((Excluded(key), Unbounded)).next();
+        let upper = self.leaves.range::<K, _>((Excluded(key), Unbounded)).next();
         [lower, own, upper].map(|found| {
-            found.map_or((Key::EMPTY, 0), |(start, leaf)| {
-                (start.clone(), LEAF_ENTRIES - leaf.len())
+            found.map_or((K::default(), 0), |(start, leaf)| {
+                (start.clone(), leaf_entries::<K, V>() - leaf.len())
             })
         })
     }
 
     /// Makes room for `key`, whose leaf is full.
-    fn make_room(&mut self, key: &Key) {
+    fn make_room(&mut self, key: &K) {
         let [(_, lower_room), (own, _), (upper, upper_room)] = self.neighborhood(key);
         match lower_room.max(upper_room) / 2 {
             0 => self.split_leaf(key),
@@ -184,20 +205,20 @@ impl<V> KeyMap<V> {
     }
 
     /// A key above all in its leaf starts a new one, so that ascending keys leave full leaves behind.
-    fn split_leaf(&mut self, key: &Key) {
-        let (leaf, mut upper) = (self.leaf_mut(key), Vec::with_capacity(LEAF_ENTRIES));
+    fn split_leaf(&mut self, key: &K) {
+        let (leaf, mut upper) = (self.leaf_mut(key), Vec::with_capacity(leaf_entries::<K, V>()));
         if leaf.last().is_some_and(|(last, _)| key < last) {
-            upper.extend(leaf.drain(LEAF_ENTRIES / 2..));
+            upper.extend(leaf.drain(leaf_entries::<K, V>() / 2..));
         }
         let start = upper.first().map_or(key, |(first, _)| first).clone();
         self.leaves.insert(start, upper);
     }
 
     /// Removes the leaf of `key` if it is empty, or if its neighbors can take its entries.
-    fn dissolve(&mut self, key: &Key) {
+    fn dissolve(&mut self, key: &K) {
         let [(_, lower_room), (own, room), (upper, upper_room)] = self.neighborhood(key);
-        let count = LEAF_ENTRIES - room;
-        if !own.is_empty() && (count == 0 || count + SPARE_ENTRIES <= lower_room + upper_room) {
+        let count = leaf_entries::<K, V>() - room;
+        if own != K::default() && (count == 0 || count + SPARE_ENTRIES <= lower_room + upper_room) {
             if count > lower_room {
                 self.shift_up(&upper, count - lower_room);
             }
@@ -209,18 +230,18 @@ impl<V> KeyMap<V> {
     }
 
     /// Moves `count` entries from the leaf at `start` to the one before it.
-    fn shift_down(&mut self, start: &Key, count: usize) {
+    fn shift_down(&mut self, start: &K, count: usize) {
         self.move_boundary(start, |lower, upper| reserved(lower).extend(upper.drain(..count)));
     }
 
     /// Moves `count` entries into the leaf at `start` from the one before it.
-    fn shift_up(&mut self, start: &Key, count: usize) {
+    fn shift_up(&mut self, start: &K, count: usize) {
         self.move_boundary(start, |lower, upper| {
             reserved(upper).splice(..0, lower.drain(lower.len() - count..));
         });
     }
 
-    fn move_boundary(&mut self, start: &Key, shift: impl FnOnce(&mut Leaf<V>, &mut Leaf<V>)) {
+    fn move_boundary(&mut self, start: &K, shift: impl FnOnce(&mut Leaf<K, V>, &mut Leaf<K, V>)) {
         let mut upper = self.leaves.remove(start).expect("a leaf starts there");
         shift(self.leaf_mut(start), &mut upper);
         if let Some((first, _)) = upper.first() {
@@ -229,23 +250,27 @@ impl<V> KeyMap<V> {
     }
 }
 
-impl<V> Default for KeyMap<V> {
+impl<V, K: Ord + Default> Default for KeyMap<V, K> {
     fn default() -> Self {
         Self {
-            leaves: BTreeMap::from([(Key::EMPTY, Vec::new())]),
+            leaves: BTreeMap::from([(K::default(), Vec::new())]),
         }
     }
 }
 
+const fn leaf_entries<K, V>() -> usize {
+    LEAF_BYTES_MAX / size_of::<(K, V)>()
+}
+
 /// A leaf that is new, cloned or split off lacks its full capacity, and doubling would exceed it.
-fn reserved<V>(leaf: &mut Leaf<V>) -> &mut Leaf<V> {
-    leaf.reserve_exact(LEAF_ENTRIES - leaf.len());
+fn reserved<K, V>(leaf: &mut Leaf<K, V>) -> &mut Leaf<K, V> {
+    leaf.reserve_exact(leaf_entries::<K, V>() - leaf.len());
     leaf
 }
 
-fn count_below<V, Q: Ord + ?Sized>(leaf: &[(Key, V)], key: &Q) -> usize
+fn count_below<K, V, Q: Ord + ?Sized>(leaf: &[(K, V)], key: &Q) -> usize
 where
-    Key: Borrow<Q>,
+    K: Borrow<Q>,
 {
     let mut at = 0;
     for step in [STRIDE, 1] {
@@ -260,9 +285,9 @@ where
 }
 
 /// The position of a key, or else where it belongs.
-fn search<V, Q: Ord + ?Sized>(leaf: &[(Key, V)], key: &Q) -> Result<usize, usize>
+fn search<K, V, Q: Ord + ?Sized>(leaf: &[(K, V)], key: &Q) -> Result<usize, usize>
 where
-    Key: Borrow<Q>,
+    K: Borrow<Q>,
 {
     let at = count_below(leaf, key);
     match leaf.get(at) {

@@ -10,7 +10,7 @@ pub(super) mod fresh;
 pub(super) mod index;
 mod keep;
 pub(super) mod key;
-mod key_map;
+pub(super) mod key_map;
 pub(super) mod listed;
 pub(super) mod pins;
 pub(super) mod reach;
