@@ -1,8 +1,10 @@
-//! What a host's front ends share: the memory [`budget`], the JSON [`gateway`] of both APIs, and the small
-//! [`server`] of the console and the metrics. It knows no API, host or account of a user.
+//! What a host's front ends share: the memory [`budget`], the [`connection`]s and the JSON [`gateway`] of both APIs,
+//! and the small [`server`] of the console and the metrics. It knows no API, host or account of a user.
 
 mod base64_check;
 pub mod budget;
+pub mod connection;
+mod cork;
 pub mod cost;
 pub mod failure;
 pub mod gateway;

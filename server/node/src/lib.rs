@@ -48,5 +48,5 @@ mod windows;
 pub use machine::feed::{TooManyWatches, WatchSlot};
 /// The allocator that every binary that runs a host installs.
 pub use mimalloc::MiMalloc as Allocator;
-pub use service::{Gate, GateLayer, key_value};
+pub use service::key_value;
 pub use sync::lock;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use client::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use godwit_http::budget::Stage;
-use godwit_http::http2;
+use godwit_http::connection::{self, ConnectionError};
 use godwit_http::meter::{self, Encoding, Meter};
 use godwit_net::incoming;
 use godwit_node::config::EtcdConfig;
@@ -19,17 +19,13 @@ use godwit_node::keyspace::FrontEnd;
 use godwit_node::node::Node;
 use godwit_node::security::{ListenerTls, Port, Secured};
 use godwit_node::serve::{ServeError, listen};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
 use placement::Keyspace;
 use tokio::net::TcpListener;
 use tonic::body::Body;
 use tonic::service::Routes;
 
 use super::select::Selector;
-use super::{cork, gateway, grpc};
+use super::{gateway, grpc};
 use crate::api::Access;
 use crate::codec::{ADMIN_SCHEMA, SCHEMA};
 use crate::error::Error;
@@ -185,53 +181,29 @@ async fn serve(
     bound: SocketAddr,
     binding: Arc<Binding>,
     host: Host,
-) -> std::io::Result<()> {
+) -> Result<(), ConnectionError> {
     let stream = opening.await?;
     let selector = Selector::new(binding, bound, stream.connection());
-    let mut builder = Builder::new(TokioExecutor::new());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .max_buf_size(http2::FRAME_BYTES_MAX as usize)
-        .header_read_timeout(IDLE_TIMEOUT);
+    let mut builder = connection::builder();
+    builder.http1().header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()
-        .timer(TokioTimer::new())
         .keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE)
-        .initial_stream_window_size(http2::STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES)
-        .max_frame_size(http2::FRAME_BYTES_MAX)
-        .max_concurrent_streams(http2::STREAMS_MAX)
-        .max_pending_accept_reset_streams(http2::STREAMS_MAX as usize)
-        .max_header_list_size(http2::HEADER_BYTES_MAX);
+        .keep_alive_timeout(KEEPALIVE);
     let dismissal = Dismissal::default();
-    let dismissed = dismissal.clone().until_due(host);
-    let service = service_fn(move |request| {
+    let dismissed = dismissal.clone().until_due(host).boxed();
+    let handler = move |request: http::Request<Body>| {
         let call = dismissal.begin_call(request.uri().path());
         let routed = route(selector.admit(&request, peer), request);
         routed.inspect_ok(|response| call.end(response.headers())).boxed()
-    });
-    let (socket, cork) = cork::cork(stream);
-    let mut connection = Box::pin(builder.serve_connection(TokioIo::new(socket), service));
-    let connection = async move {
-        tokio::select! {
-            biased;
-            ended = &mut connection => return ended,
-            () = dismissed => {}
-        }
-        // A GOAWAY lets a client behind a balancer reach another host. Calls in progress go on.
-        connection.as_mut().graceful_shutdown();
-        connection.await
     };
-    cork.run(connection.boxed()).await?.map_err(std::io::Error::other)
+    connection::serve(builder, Box::new(stream), Box::new(handler), dismissed).await
 }
 
 async fn route(
     admitted: Result<(Arc<Binding>, Access), Error>,
-    request: http::Request<Incoming>,
+    mut request: http::Request<Body>,
 ) -> Result<http::Response<Body>, !> {
-    let mut request = request.map(Body::new);
     if meter::is_grpc(request.headers()) {
         let encoding = Encoding::Grpc(SCHEMA.shape(request.uri().path()));
         let served = serve_metered(admitted, encoding, request).await;

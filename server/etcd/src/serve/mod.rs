@@ -1,6 +1,5 @@
 //! The listeners. Each serves one keyspace or all, with gRPC and HTTP on the same port.
 
-mod cork;
 mod dismissal;
 mod gateway;
 mod grpc;

@@ -21,9 +21,7 @@ use godwit_tls::Certificate;
 use godwit_tls::rustls::pki_types::CertificateDer;
 use placement::auth::{Auth, Mode};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tonic::transport::server::Connected;
 
 use super::certificates::Tls;
 use super::gate::Gate;
@@ -448,7 +446,6 @@ pub struct Secured {
     /// Set if a client is at the other end.
     pub(super) gate: Option<Arc<Gate>>,
     stranger_bytes: usize,
-    on_drop: Option<oneshot::Sender<()>>,
 }
 
 impl Secured {
@@ -459,20 +456,12 @@ impl Secured {
             connection,
             gate: None,
             stranger_bytes: 0,
-            on_drop: None,
         }
     }
 
     /// What is known of the caller.
     pub fn connection(&self) -> Arc<Connection> {
         self.connection.clone()
-    }
-
-    /// Completes when this is dropped.
-    pub(crate) fn dropped(&mut self) -> oneshot::Receiver<()> {
-        let (sender, dropped) = oneshot::channel();
-        self.on_drop = Some(sender);
-        dropped
     }
 
     /// Consumes the first byte if it begins a framed stream.
@@ -498,14 +487,6 @@ impl Secured {
     fn sink(&mut self, context: &Context<'_>) -> io::Result<Pin<&mut Box<dyn ByteStream>>> {
         self.connection.check_open(&self.connection.writer, context)?;
         Ok(Pin::new(&mut self.stream))
-    }
-}
-
-impl Connected for Secured {
-    type ConnectInfo = Arc<Connection>;
-
-    fn connect_info(&self) -> Arc<Connection> {
-        self.connection()
     }
 }
 

@@ -3,14 +3,19 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use client::{BoxFuture, ByteStream};
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, TryFutureExt};
+use godwit_http::connection;
 use godwit_net::Rank;
+use tokio::sync::oneshot;
 
 use crate::host::Host;
 use crate::security::{Port, Secured};
 use crate::service::{KvService, Router, serve_client};
+
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Dispatcher {
     pub(super) host: Host,
@@ -29,10 +34,20 @@ impl Dispatcher {
     }
 
     /// An application's connection gets a GOAWAY once the host stays unready. gRPC clients and TCP balancers keep a
-    /// connection that answers pings, whatever its calls return. Calls in progress go on.
-    async fn serve_http(&self, mut stream: Secured) {
-        let (connection, dropped) = (stream.connection(), stream.dropped());
-        let dismissed = async {
+    /// connection that answers pings, whatever its calls return. Calls in progress go on, in a task of their own, also when
+    /// the host stops and drops this future.
+    async fn serve_http(&self, stream: Secured) {
+        let (connection, (dismiss, dismissed)) = (stream.connection(), oneshot::channel::<()>());
+        let mut builder = connection::builder();
+        builder
+            .http2()
+            .keep_alive_interval(KEEPALIVE_INTERVAL)
+            // hyper would count the late frames of cancelled calls over the connection's whole life.
+            .max_local_error_reset_streams(None);
+        let handler = self.http.handler(connection.clone());
+        let served = connection::serve(builder, Box::new(stream), handler, dismissed.map(drop).boxed());
+        let served = served.unwrap_or_else(|error| tracing::debug!(%error, "a connection has failed"));
+        let is_due = async {
             loop {
                 self.host.until_unready().await;
                 if connection.is_application.load(Relaxed) {
@@ -40,18 +55,10 @@ impl Dispatcher {
                 }
             }
         };
-        let ended = async {
-            tokio::select! {
-                biased;
-                _ = dropped => {}
-                () = dismissed => {}
-            }
-        };
-        // tonic can shut down only a whole server, so each connection has its own.
-        let Router { server, routes } = self.http.clone();
-        let incoming = stream::iter([std::io::Result::Ok(stream)]).chain(stream::pending());
-        if let Err(error) = server.serve_with_incoming_shutdown(routes, incoming, ended).await {
-            tracing::debug!(%error, "a connection was not served");
+        tokio::select! {
+            biased;
+            _ = tokio::spawn(served) => {}
+            () = is_due => drop(dismiss),
         }
     }
 

@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::task::{Context, Poll};
 
-use client::{AdminClient, BoxFuture};
+use client::AdminClient;
 use godwit_http::budget::Account;
 use godwit_http::{TEXT, failure, response};
 use godwit_net::{Rank, TooManyConnections};
 use http::{Extensions, HeaderValue, Request, Response, StatusCode};
 use tonic::Code;
 use tonic::body::Body;
-use tower::{Layer, Service};
+use tonic::service::Routes;
+use tower::ServiceExt;
 
 use crate::host::Host;
 use crate::security::Connection;
@@ -33,65 +33,23 @@ const EXEMPT: [(&str, Rank); 12] = [
     ("/godwit.v1.Kv/ShardMap", Rank::Client),
 ];
 
-/// The layer for a gRPC server whose listener is counted by [`Host::connections`].
-#[derive(Clone, Debug)]
-pub struct GateLayer(pub Host);
-
-impl<S> Layer<S> for GateLayer {
-    type Service = Gate<S>;
-
-    fn layer(&self, inner: S) -> Gate<S> {
-        Gate {
-            host: self.0.clone(),
-            inner,
-        }
+/// Serves a request of a connection that [`Host::connections`] counts.
+pub(super) async fn serve(host: &Host, request: Request<Body>, routes: Routes) -> Result<Response<Body>, !> {
+    let path = request.uri().path();
+    let exempt = EXEMPT
+        .into_iter()
+        .find_map(|(prefix, rank)| path.starts_with(prefix).then_some(rank));
+    if let Err(full) = admit(host, request.extensions(), exempt) {
+        return Ok(refusal(&request, full));
     }
-}
-
-/// See [`GateLayer`].
-#[derive(Clone, Debug)]
-pub struct Gate<S> {
-    host: Host,
-    inner: S,
-}
-
-impl<S> Service<Request<Body>> for Gate<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>>,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
+    let began = (exempt == Some(Rank::Operator)).then(|| host.uptime());
+    let mut response = routes.oneshot(request).await?;
+    if began.is_some_and(|began| host.quorums().was_placement_stale_since(began)) {
+        response
+            .headers_mut()
+            .insert(AdminClient::STALE_METADATA, HeaderValue::from_static("true"));
     }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let path = request.uri().path();
-        let exempt = EXEMPT
-            .into_iter()
-            .find_map(|(prefix, rank)| path.starts_with(prefix).then_some(rank));
-        if let Err(full) = admit(&self.host, request.extensions(), exempt) {
-            let response = refusal(&request, full);
-            return Box::pin(async { Ok(response) });
-        }
-        let call = self.inner.call(request);
-        if exempt != Some(Rank::Operator) {
-            return Box::pin(call);
-        }
-        let (host, began) = (self.host.clone(), self.host.uptime());
-        Box::pin(async move {
-            let mut response = call.await?;
-            if host.quorums().was_placement_stale_since(began) {
-                response
-                    .headers_mut()
-                    .insert(AdminClient::STALE_METADATA, HeaderValue::from_static("true"));
-            }
-            Ok(response)
-        })
-    }
+    Ok(response)
 }
 
 fn admit(host: &Host, extensions: &Extensions, exempt: Option<Rank>) -> Result<(), TooManyConnections> {

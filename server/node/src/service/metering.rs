@@ -11,9 +11,10 @@ use godwit_http::meter::{Encoding, Meter};
 use http::Request;
 use tonic::Status;
 use tonic::body::Body;
-use tower::{Service, ServiceExt};
+use tonic::service::Routes;
 
 use super::data::frames::SCHEMA;
+use super::gate;
 use super::middleware::GATEWAY_PREFIX;
 use crate::host::Host;
 use crate::security::{Actor, Connection};
@@ -25,16 +26,16 @@ const NATIVE_PREFIX: &str = "/godwit.v1.";
 pub(super) type Schemas = Arc<[&'static Schema]>;
 
 /// Serves an authorized request, which gets its [`Account`](godwit_http::budget::Account) as an extension.
-pub(super) async fn serve<S: Service<Request<Body>, Response = Response>>(
+pub(super) async fn serve(
     host: Host,
     schemas: Schemas,
     mut request: Request<Body>,
-    inner: S,
-) -> Result<Response, S::Error> {
+    routes: Routes,
+) -> Result<Response, !> {
     let path = request.uri().path();
     let is_peer = PEER_PREFIXES.iter().any(|prefix| path.starts_with(prefix));
     let Some(connection) = request.extensions().get::<Arc<Connection>>().filter(|_| !is_peer) else {
-        return inner.oneshot(request).await;
+        return gate::serve(&host, request, routes).await;
     };
     let account = connection.account(&host, &Actor::of(request.extensions()).principal.to_string());
     let (encoding, stage) = match path {
@@ -48,7 +49,7 @@ pub(super) async fn serve<S: Service<Request<Body>, Response = Response>>(
     request.extensions_mut().insert(account.clone());
     Ok(
         match Meter::admit(account, encoding, &mut request).map_err(Status::from) {
-            Ok(meter) => meter.respond(stage, inner.oneshot(request).await?),
+            Ok(meter) => meter.respond(stage, gate::serve(&host, request, routes).await?),
             Err(status) => refusal(request.headers(), http_status(status.code()), status),
         },
     )

@@ -1,21 +1,20 @@
 //! Middleware around every service of the host's port, which has each request authorized and metered.
 //!
-//! It reports an expired `grpc-timeout` as `DEADLINE_EXCEEDED`, where tonic would report `CANCELLED`. And it
-//! confines HTTP/1 to the JSON gateway and `/readyz`: tonic ignores the content type, so a web page could otherwise make a
-//! browser call any gRPC method.
+//! It ends a call at its `grpc-timeout`, and it confines HTTP/1 to the JSON gateway and `/readyz`: tonic ignores the
+//! content type, so a web page could otherwise make a browser call any gRPC method.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
 
 use client::BoxFuture;
 use client::grpc::{TIMEOUT_HEADER, parse_timeout};
 use futures_util::{FutureExt, TryFutureExt};
+use godwit_http::connection::Handler;
 use godwit_http::{TEXT, failure, gateway, meter, response};
 use http::{Request, Response, StatusCode, Version};
 use tonic::Code;
 use tonic::body::Body;
-use tower::{Layer, Service};
+use tonic::service::Routes;
 
 use super::metering::{self, Schemas};
 use crate::host::Host;
@@ -25,34 +24,34 @@ pub(super) const GATEWAY_PREFIX: &str = "/v1/";
 const READY_PATH: &str = "/readyz";
 const STORE_PREFIX: &str = "/godwit.store.v1.";
 
+/// All services of a host's own port.
 #[derive(Clone)]
-pub(crate) struct MiddlewareLayer(pub(super) Host, pub(super) Schemas);
-
-impl<S> Layer<S> for MiddlewareLayer {
-    type Service = Middleware<S>;
-
-    fn layer(&self, inner: S) -> Middleware<S> {
-        Middleware(inner, self.0.clone(), self.1.clone())
-    }
+pub(crate) struct Router {
+    host: Host,
+    schemas: Schemas,
+    routes: Routes,
 }
 
-#[derive(Clone)]
-pub(crate) struct Middleware<S>(S, Host, Schemas);
-
-impl<S> Service<Request<Body>> for Middleware<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        Poll::Ready(Ok(()))
+impl Router {
+    pub(super) fn new(host: Host, schemas: Schemas, routes: Routes) -> Self {
+        Self {
+            host,
+            schemas,
+            routes,
+        }
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+    /// Answers the requests of one connection.
+    pub(crate) fn handler(&self, connection: Arc<Connection>) -> Handler {
+        let router = self.clone();
+        Box::new(move |request| router.call(&connection, request))
+    }
+
+    fn call(
+        &self,
+        connection: &Arc<Connection>,
+        mut request: Request<Body>,
+    ) -> BoxFuture<Result<Response<Body>, !>> {
         let is_gateway = request.uri().path().starts_with(GATEWAY_PREFIX);
         let is_store = request.uri().path().starts_with(STORE_PREFIX);
         // Only the metrics' port has the strict checks, and a script must not take these for them.
@@ -62,9 +61,7 @@ where
             .is_some_and(|query| query.contains("strict"));
         let is_probe = request.uri().path() == READY_PATH && !is_strict;
         if is_probe || request.version() != Version::HTTP_2 && !is_gateway {
-            if let Some(connection) = request.extensions().get::<Arc<Connection>>()
-                && connection.is_forbidden_plaintext()
-            {
+            if connection.is_forbidden_plaintext() {
                 return Box::pin(async {
                     Ok(response(
                         StatusCode::BAD_REQUEST,
@@ -74,7 +71,7 @@ where
                 });
             }
             if is_probe {
-                let answer = readiness(&self.1);
+                let answer = readiness(&self.host);
                 return Box::pin(async { Ok(answer) });
             }
             let text = format!(
@@ -83,22 +80,24 @@ where
             );
             return Box::pin(async { Ok(response(StatusCode::NOT_FOUND, TEXT, text)) });
         }
-        if (is_gateway || is_store)
-            && let Some(connection) = request.extensions().get::<Arc<Connection>>()
-        {
+        if is_gateway || is_store {
             connection.is_application.store(true, Relaxed);
         }
+        request.extensions_mut().insert(connection.clone());
         let header = request.headers().get(TIMEOUT_HEADER);
         let timeout = header.and_then(|value| parse_timeout(value.as_bytes()));
         let is_json = is_gateway || !meter::is_grpc(request.headers());
         let drain = is_json.then(|| gateway::drain_later(request.body_mut()));
-        let Self(inner, host, schemas) = self.clone();
+        let Self {
+            host,
+            schemas,
+            routes,
+        } = self.clone();
         let call = authorize(host.clone(), request, move |request| {
-            metering::serve(host, schemas, request, inner)
+            metering::serve(host, schemas, request, routes)
         });
         let call = match timeout {
             None => call.left_future(),
-            // Started before tonic's own timer, and polled before it.
             Some(timeout) => tokio::time::timeout(timeout, call)
                 .unwrap_or_else(move |_| {
                     let text = format!("no answer within the deadline of {timeout:?}");
@@ -117,7 +116,7 @@ where
             if is_store {
                 failure::complete(response.headers_mut());
             }
-            // After a timeout, tonic's timer would end the wait with its own status.
+            // The wait must not outlast the caller's deadline.
             if let Some(drain) = drain.filter(|_| !response.status().is_success() && timeout.is_none()) {
                 drain.await;
             }

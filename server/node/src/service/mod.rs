@@ -23,14 +23,10 @@ pub use data::lane::{Lane, Turn};
 pub use data::record::rule_read_at;
 pub use data::reply::key_value;
 pub(crate) use data::reply::{home_in_map, led_elsewhere, problem, unreadable};
-pub use gate::{Gate, GateLayer};
-use godwit_http::http2;
-use middleware::MiddlewareLayer;
+pub(crate) use middleware::Router;
 use raft::PeerService;
 use tonic::Status;
 use tonic::service::Routes;
-use tonic::transport::Server;
-use tower::layer::util::{Identity, Stack};
 
 use crate::controlling::ControllerSlot;
 use crate::host::Host;
@@ -44,15 +40,6 @@ async fn carry_out<T: Send + 'static>(
 ) -> Result<T, Status> {
     let done = host.env().spawn(job).await;
     done.map_err(|e| Status::internal(e.to_string()))
-}
-
-type Layers = Stack<GateLayer, Stack<MiddlewareLayer, Identity>>;
-
-/// The HTTP server of a host's own port, with all services.
-#[derive(Clone)]
-pub(crate) struct Router {
-    pub(crate) server: Server<Layers>,
-    pub(crate) routes: Routes,
 }
 
 pub(crate) fn router(
@@ -72,17 +59,6 @@ pub(crate) fn router(
         controller: controller.clone(),
     };
     let control = control::ControlService::new(node);
-    let server = Server::builder()
-        .initial_stream_window_size(http2::STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES)
-        .max_frame_size(http2::FRAME_BYTES_MAX)
-        .max_concurrent_streams(http2::STREAMS_MAX)
-        .http2_max_pending_accept_reset_streams(Some(http2::STREAMS_MAX as usize))
-        .http2_max_header_list_size(http2::HEADER_BYTES_MAX)
-        .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
-        .accept_http1(true)
-        .layer(MiddlewareLayer(host.clone(), schemas))
-        .layer(GateLayer(host.clone()));
     let routes = extra
         .add_service(PeerService::server(host.raft_slot()))
         .add_service(control.server())
@@ -96,5 +72,5 @@ pub(crate) fn router(
         .add_service(data::watch::WatchService::server(host.clone()))
         .add_service(admin.server())
         .prepare();
-    Router { server, routes }
+    Router::new(host.clone(), schemas, routes)
 }

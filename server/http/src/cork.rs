@@ -12,25 +12,25 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 
-use crate::front::lock;
+use crate::lock;
 
 /// One TLS record. Larger writes bypass the buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// Only the future that [`Cork::run`] drives may write to it.
-pub(super) struct Corked<S>(Arc<Mutex<BufWriter<S>>>);
+pub(crate) struct Corked<S>(Arc<Mutex<BufWriter<S>>>);
 
 /// Flushes a [`Corked`] socket.
-pub(super) struct Cork<S>(Arc<Mutex<BufWriter<S>>>);
+pub(crate) struct Cork<S>(Arc<Mutex<BufWriter<S>>>);
 
-pub(super) fn cork<S: AsyncWrite>(socket: S) -> (Corked<S>, Cork<S>) {
+pub(crate) fn cork<S: AsyncWrite>(socket: S) -> (Corked<S>, Cork<S>) {
     let socket = Arc::new(Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, socket)));
     (Corked(socket.clone()), Cork(socket))
 }
 
 impl<S: AsyncWrite + Unpin> Cork<S> {
     /// Runs a connection, and flushes for it. The connection must shut the socket down to wait for its last bytes.
-    pub(super) async fn run<T>(self, mut connection: BoxFuture<'_, T>) -> io::Result<T> {
+    pub(crate) async fn run<T>(self, mut connection: BoxFuture<'_, T>) -> io::Result<T> {
         let mut has_yielded = false;
         poll_fn(|context| {
             let outcome = connection.as_mut().poll(context);
@@ -64,6 +64,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Corked<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut *lock(&self.0)).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *lock(&self.0)).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
