@@ -38,7 +38,9 @@ impl Connection {
     pub(super) async fn scan(&self, start: Bytes, end: Bytes) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
         Ok(match self {
             Self::Godwit(client) => {
-                let pairs = client.scan(KeyRange { start, end }, usize::MAX).collect().await?;
+                let range = KeyRange { start, end };
+                let snapshot = client.snapshot(range.clone()).await?;
+                let pairs = snapshot.scan(range, usize::MAX).collect().await?;
                 pairs.into_iter().map(|pair| (pair.key, pair.value)).collect()
             }
             Self::Etcd(client) => {

@@ -15,7 +15,9 @@ use crate::workload::random_bytes;
 
 pub(super) const VALUE_BYTES: usize = 1_000;
 pub(crate) const SPREAD_KEY_BYTES: usize = 32;
-const PAGE_KEYS: usize = 1_000;
+const ETCD_PAGE_KEYS: usize = 1_000;
+/// A host reads ahead only within one scan.
+const SCAN_BYTES: usize = 128 << 20;
 
 pub(crate) struct Tenant {
     pub(super) name: &'static str,
@@ -99,8 +101,12 @@ impl Tenant {
 
     /// Checks every key. No put may be in flight.
     pub(crate) async fn read_back(&self, connection: &Connection) -> anyhow::Result<()> {
-        for first in (0..self.key_count).step_by(PAGE_KEYS) {
-            let end = self.key_count.min(first + PAGE_KEYS);
+        let page_keys = match connection {
+            Connection::Godwit(_) => SCAN_BYTES / (SPREAD_KEY_BYTES + self.value_bytes),
+            Connection::Etcd(_) => ETCD_PAGE_KEYS,
+        };
+        for first in (0..self.key_count).step_by(page_keys) {
+            let end = self.key_count.min(first + page_keys);
             let mut page = BTreeMap::from_iter(connection.scan(self.key(first), self.key(end)).await?);
             for key in first..end {
                 let oldest = self.ledger().keys[key].acknowledged;

@@ -167,7 +167,7 @@ impl Entity {
             Operation::Scan(Scan {
                 start,
                 end,
-                ..template
+                ..template.clone()
             })
         };
         let found = self.read(scan).await?;

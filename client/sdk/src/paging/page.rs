@@ -48,6 +48,8 @@ pub(super) struct PageRequest {
     /// How many [`Page::starts`] are wanted.
     pub(super) pages_ahead: usize,
     pub(super) is_passive: bool,
+    /// The end of the scan, if it goes on after `range`.
+    pub(super) scan_end: Option<Bytes>,
 }
 
 #[derive(Default)]
@@ -184,6 +186,7 @@ impl PageRequest {
             read_ahead: self.is_ahead,
             pages_ahead: self.pages_ahead as u32,
             passive: self.is_passive,
+            scan_end: self.scan_end.clone(),
         };
         match self.content {
             Content::Pairs => Operation::Scan(scan),

@@ -315,6 +315,12 @@ impl Pager {
     }
 
     fn request(&mut self, index: usize, wanted: usize, bytes: usize, received: &Arc<AtomicUsize>) {
+        let is_followed = self.order == Order::Ascending && index + 1 < self.slots.len();
+        let scan_end = self
+            .slots
+            .back()
+            .filter(|_| is_followed)
+            .map(|last| last.range.end.clone());
         let (slot, client, received) = (&mut self.slots[index], self.client.clone(), Arc::clone(received));
         let full = client.config().limits.scan_page_pairs.max(1) as usize;
         let limit = match index {
@@ -335,6 +341,7 @@ impl Pager {
                 false => 0,
             },
             is_passive: self.is_of_snapshot,
+            scan_end,
         };
         let mut task = JoinSet::new();
         task.spawn(async move { request.send(&client, &received).await });

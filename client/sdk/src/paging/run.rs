@@ -43,6 +43,7 @@ impl Run {
             is_ahead: false,
             pages_ahead,
             is_passive: true,
+            scan_end: None,
         };
         let mut page = send(request, client, &AtomicUsize::default()).await?;
         // A host names no start after the last page of a shard.
@@ -85,6 +86,7 @@ impl Run {
                 is_ahead: true,
                 pages_ahead: 0,
                 is_passive: true,
+                scan_end: Some(end.clone()),
             };
             send(request, client, received)
         }));

@@ -5,6 +5,9 @@
 //! cache has room for only a share of the shard, it takes that share of each block, the nearest keys first, so that they
 //! are used before they are evicted. Only those are looked up in the index: looking up a whole block costs more than
 //! reading it again.
+//!
+//! One pass over a shard that exceeds the cache leaves nothing in it: rows are dropped as they are returned. All room
+//! then goes to those that are still to come.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
@@ -29,6 +32,8 @@ const HELD_BYTES_MAX: usize = 1 << 20;
 struct Share {
     room_bytes: u64,
     shard_bytes: u64,
+    /// Rows are cached only until the scan has returned them.
+    is_transient: bool,
 }
 
 /// Reads the versions of one page. The shard's lock must not be held.
@@ -38,6 +43,7 @@ pub(crate) struct PageReader<'a> {
     /// Of a descending scan: its lowest key.
     down_to: Option<&'a [u8]>,
     is_long: bool,
+    is_one_pass: bool,
     /// As of the page's first miss.
     share: Option<Share>,
     /// From the first miss on, the keys of the rows still to be read, with the records of those whose block was read.
@@ -53,6 +59,7 @@ impl<'a> PageReader<'a> {
             end,
             down_to: None,
             is_long: rows >= PAGE_ROWS_MIN,
+            is_one_pass: false,
             share: None,
             expected: BTreeMap::new(),
             held_bytes: 0,
@@ -62,6 +69,13 @@ impl<'a> PageReader<'a> {
     pub(super) fn descending(self, start: &'a [u8]) -> Self {
         Self {
             down_to: Some(start),
+            ..self
+        }
+    }
+
+    pub(super) fn in_one_pass(self) -> Self {
+        Self {
+            is_one_pass: true,
             ..self
         }
     }
@@ -78,7 +92,7 @@ impl<'a> PageReader<'a> {
         }
         let mut record = self.take_held(&version);
         if record.is_none() {
-            if let Some(row) = row_cache.peek(owner.replica_id, version.revision, &version.key) {
+            if let Some(row) = row_cache.scan(owner.replica_id, version.revision, &version.key) {
                 return Ok(row.into_version(version.key, version.revision));
             }
             cached::will_block()?;
@@ -96,7 +110,9 @@ impl<'a> PageReader<'a> {
                 .read_uncached()
                 .inspect_err(|error| error.note_in(self.shared))?,
         };
-        row_cache.insert(owner.replica_id, version.revision, &version.key, &row);
+        if !self.share().is_transient {
+            row_cache.insert(owner.replica_id, version.revision, &version.key, &row);
+        }
         Ok(row.into_version(version.key, version.revision))
     }
 
@@ -121,7 +137,7 @@ impl<'a> PageReader<'a> {
             )
         });
         let (record, neighbors) = found.ok()??;
-        self.cache_live(neighbors);
+        self.cache_live(neighbors, share);
         record
     }
 
@@ -141,13 +157,15 @@ impl<'a> PageReader<'a> {
     }
 
     fn share(&mut self) -> Share {
-        let shared = self.shared;
+        let (shared, is_one_pass) = (self.shared, self.is_one_pass);
         *self.share.get_or_insert_with(|| {
             let room_bytes = shared.row_cache.read_ahead_bytes();
             let keys = &shared.read().state.keys;
+            let shard_bytes = keys.live_bytes() + keys.live_keys() * ROW_OVERHEAD_BYTES;
             Share {
                 room_bytes,
-                shard_bytes: keys.live_bytes() + keys.live_keys() * ROW_OVERHEAD_BYTES,
+                shard_bytes,
+                is_transient: is_one_pass && shard_bytes > shared.row_cache.capacity_bytes(),
             }
         })
     }
@@ -180,7 +198,7 @@ impl<'a> PageReader<'a> {
     }
 
     /// Damage is left for whoever reads the damaged row.
-    fn cache_live(&self, mut rows: Vec<StoredRow>) {
+    fn cache_live(&self, mut rows: Vec<StoredRow>, share: Share) {
         let Shared { row_cache, owner, .. } = self.shared;
         if !rows.is_empty() {
             let keys = &self.shared.read().state.keys;
@@ -195,7 +213,10 @@ impl<'a> PageReader<'a> {
             if let Some((revision, key)) = split_row_key(&stored_key)
                 && let Ok(row) = unseal::<Row>(Kind::Row, &stored_key, record)
             {
-                row_cache.insert(owner.replica_id, revision, key, &row);
+                match share.is_transient {
+                    true => row_cache.insert_until_scanned(owner.replica_id, revision, key, &row),
+                    false => row_cache.insert(owner.replica_id, revision, key, &row),
+                }
             }
         }
     }

@@ -33,6 +33,9 @@ const PARTS_MAX: u64 = 1024;
 /// The share of rows that were used again. New rows queue in the rest, which bounds read-ahead in a full cache.
 const HOT_SHARE: f64 = 0.75;
 
+/// In place of a base: the row was read ahead for a scan, and leaves when one returns it.
+const UNTIL_SCANNED: u64 = u64::MAX;
+
 /// Replica and the key's checksum.
 type Name = (u64, u32);
 /// Of no random seed, so that simulations repeat themselves.
@@ -43,7 +46,7 @@ type Rows = Cache<Name, Kept, Weight, Hashing, DefaultLifecycle<Name, Kept>>;
 #[derive(Clone)]
 struct Kept {
     revision: u64,
-    /// A base of the shard's folded index whose table has this version, or 0.
+    /// A base of the shard's folded index whose table has this version, or 0, or [`UNTIL_SCANNED`].
     base: u64,
     key: Key,
     row: Row,
@@ -147,10 +150,24 @@ impl RowCache {
     }
 
     /// A lookup for scans, which does not make the row displace those in frequent use.
-    pub(super) fn peek(&self, replica: u64, revision: u64, key: &[u8]) -> Option<Row> {
-        let counted = self.0.as_ref()?;
-        let found = counted.rows.peek(&(replica, crc32c::crc32c(key)));
-        counted.count(found.and_then(|kept| kept.is(revision, key).then_some(kept.row)))
+    pub(super) fn scan(&self, replica: u64, revision: u64, key: &[u8]) -> Option<Row> {
+        let (counted, name) = (self.0.as_ref()?, (replica, crc32c::crc32c(key)));
+        let found = counted.rows.peek(&name).filter(|kept| kept.is(revision, key));
+        if found.as_ref().is_some_and(|kept| kept.base == UNTIL_SCANNED) {
+            counted.rows.remove(&name);
+        }
+        counted.count(found.map(|kept| kept.row))
+    }
+
+    /// Keeps a row until [`Self::scan`] returns it, unless it is kept anyway.
+    pub(super) fn insert_until_scanned(&self, replica: u64, revision: u64, key: &[u8], row: &Row) {
+        if !self.has(replica, revision, key) {
+            self.insert_at_base(replica, UNTIL_SCANNED, revision, key, row);
+        }
+    }
+
+    pub(super) fn capacity_bytes(&self) -> u64 {
+        self.0.as_ref().map_or(0, |counted| counted.rows.capacity())
     }
 
     /// How many bytes of rows can be added before the first of them is evicted, with a margin.

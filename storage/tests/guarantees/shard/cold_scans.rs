@@ -15,9 +15,7 @@ const KEYS: u64 = 4_000;
 /// A block and the branch above it.
 const MISS_BYTES: u64 = 24 << 10;
 
-#[test]
-fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
-    let (disk, path) = (Arc::new(SimDisk::new(1)), Path::new("/shard"));
+fn write_scattered(disk: &Arc<SimDisk>, path: &Path) {
     let store = create(disk.clone(), path);
     apply(&store, 1, &[open_session(1)]);
     for sequence in 1..=KEYS {
@@ -27,7 +25,39 @@ fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
         apply(&store, 1, &[write]);
     }
     checkpoint(&store);
-    drop(store);
+}
+
+#[test]
+fn one_pass_reads_ahead_beyond_its_pages_and_leaves_no_row_in_a_small_cache() {
+    let (disk, path) = (Arc::new(SimDisk::new(1)), Path::new("/shard"));
+    write_scattered(&disk, path);
+    let row_cache = RowCache::new(300_000);
+    let cached = ShardOptions {
+        row_cache: row_cache.clone(),
+        ..options()
+    };
+    let store = ShardStore::open(disk, path, &identity(1), cached).unwrap();
+    let key = |number: u64| bytes::Bytes::from(format!("k{number:04}"));
+    store.get(&key(KEYS / 2)).unwrap();
+    let before = row_cache.stats();
+    for first in (0..KEYS).step_by(40) {
+        let query = ScanQuery {
+            is_one_pass: true,
+            scan_end: Some(key(KEYS)),
+            ..ScanQuery::of(KeyRun::new(&key(first), &key(first + 40)))
+        };
+        let pairs = store.scan_page(&query).unwrap().unwrap().pairs;
+        assert!(pairs.len() == 40 && pairs.iter().all(|pair| pair.value == pair.key.repeat(20)));
+    }
+    let after = row_cache.stats();
+    assert!(after.misses < KEYS / 10, "{after:?}");
+    assert_eq!(after.bytes, before.bytes);
+}
+
+#[test]
+fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
+    let (disk, path) = (Arc::new(SimDisk::new(1)), Path::new("/shard"));
+    write_scattered(&disk, path);
     // The rows fill 35 blocks, and take 930 kB in the cache. Whatever its size, none of the 8 pages reads a block twice.
     for (cache_bytes, misses_max) in [(4 << 20, 40), (600_000, 320), (40_000, 320), (0, 320)] {
         let row_cache = RowCache::new(cache_bytes);
