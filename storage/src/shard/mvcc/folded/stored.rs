@@ -80,6 +80,12 @@ impl Value for Head {
             value_crc: u32::from_le_bytes(bytes.split_off(..4)?.try_into().ok()?),
         })
     }
+
+    fn skip(bytes: &mut &[u8]) -> Option<()> {
+        let mut varint_ends = (1..).zip(*bytes).filter(|(_, byte)| **byte < 0x80);
+        let (length, _) = varint_ends.nth(3)?;
+        bytes.split_off(..length + size_of::<u32>()).map(drop)
+    }
 }
 
 impl Value for Timed {

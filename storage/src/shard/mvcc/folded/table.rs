@@ -9,6 +9,7 @@
 //! Each block names the table key of the one before, so the blocks cover all keys without gaps, and there is always a
 //! final one. redb does not verify the path to a value: these bounds show when it has returned the wrong block or none.
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 
@@ -36,6 +37,11 @@ pub(super) trait Value: Copy {
     const TABLE: &'static str;
     fn encode(&self, out: &mut Vec<u8>);
     fn decode(bytes: &mut &[u8]) -> Option<Self>;
+
+    /// Passes over an encoded value.
+    fn skip(bytes: &mut &[u8]) -> Option<()> {
+        Self::decode(bytes).map(drop)
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -176,44 +182,62 @@ impl<V: Value> Table<V> {
 
 impl<V: Value> Block<V> {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<V>, ReadEngineError> {
-        let mut found = None;
-        self.visit(|own, value| {
-            found = (own == key).then_some(value);
-            own < key
-        })?;
-        Ok(found)
+        search(&self.entries, key).ok_or_else(cut_short::<V>)
     }
 
     pub(super) fn decode(&self) -> Result<Vec<(Key, V)>, ReadEngineError> {
-        let mut entries = Vec::new();
-        self.visit(|key, value| {
-            entries.push((Key::from(key), value));
-            true
-        })?;
+        let (mut rest, mut key, mut entries) = (&self.entries[..], Vec::new(), Vec::new());
+        while !rest.is_empty() {
+            let (shared, suffix) = next_key(&mut rest).ok_or_else(cut_short::<V>)?;
+            key.truncate(shared);
+            key.extend_from_slice(suffix);
+            entries.push((
+                Key::from(&key[..]),
+                V::decode(&mut rest).ok_or_else(cut_short::<V>)?,
+            ));
+        }
         Ok(entries)
     }
+}
 
-    /// Passes the entries to `visit` until it returns false.
-    fn visit(&self, mut visit: impl FnMut(&[u8], V) -> bool) -> Result<(), ReadEngineError> {
-        let (mut rest, mut key) = (&self.entries[..], Vec::new());
-        while !rest.is_empty() {
-            let value =
-                next_entry(&mut rest, &mut key).ok_or_else(|| corrupt::<V>("an entry is cut short"))?;
-            if !visit(&key, value) {
-                break;
+/// Finds a key without building those before it. `None` if an entry is cut short.
+fn search<V: Value>(mut entries: &[u8], key: &[u8]) -> Option<Option<V>> {
+    // What the last entry, which is below the key, has in common with it. One that shares more with that is below too.
+    let mut matched = 0;
+    while !entries.is_empty() {
+        let (shared, suffix) = next_key(&mut entries)?;
+        if shared <= matched {
+            let wanted = &key[shared..];
+            let common = common_bytes(suffix, wanted);
+            match suffix.get(common).cmp(&wanted.get(common)) {
+                Ordering::Less => matched = shared + common,
+                Ordering::Equal => return V::decode(&mut entries).map(Some),
+                Ordering::Greater => break,
             }
         }
-        Ok(())
+        V::skip(&mut entries)?;
     }
+    Some(None)
 }
 
-fn next_entry<V: Value>(rest: &mut &[u8], key: &mut Vec<u8>) -> Option<V> {
+/// How many bytes an entry's key shares with the one before, and the others.
+fn next_key<'a>(rest: &mut &'a [u8]) -> Option<(usize, &'a [u8])> {
     let (shared, length) = (varint(rest)?, varint(rest)?);
-    key.truncate(shared.try_into().ok()?);
-    key.extend_from_slice(rest.split_off(..length.try_into().ok()?)?);
-    V::decode(rest)
+    Some((
+        shared.try_into().ok()?,
+        rest.split_off(..length.try_into().ok()?)?,
+    ))
 }
 
+fn common_bytes(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(a, b)| a == b).count()
+}
+
+fn cut_short<V: Value>() -> ReadEngineError {
+    corrupt::<V>("an entry is cut short")
+}
+
+#[inline]
 pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     decode_varint(bytes).ok()
 }
@@ -292,7 +316,7 @@ impl<V: Value> Update<'_, '_, V> {
             *cut = Some((bytes.len(), position(last_key)));
             last_key.clear();
         }
-        let shared = last_key.iter().zip(key).take_while(|(a, b)| a == b).count();
+        let shared = common_bytes(last_key, key);
         encode_varint(shared as u64, bytes);
         encode_varint((key.len() - shared) as u64, bytes);
         bytes.extend_from_slice(&key[shared..]);
