@@ -200,9 +200,10 @@ pub(super) fn commit(
         match answer.result {
             reply::Result::Transaction(result) => {
                 done.revisions.applied = Some(prepared.finish(terms.wait));
-                done.revisions.note_commit(&id.anchor, &own, answer.revision);
                 done.append_number = result.append_number;
                 done.add(&own, result);
+                done.revisions
+                    .note_commit(id.anchor.clone(), own, answer.revision);
                 drop(renewal);
                 let keys = keys_of(budget, appends, done.append_number).await?;
                 for (pending, key) in pending_keys.iter().zip(&keys) {

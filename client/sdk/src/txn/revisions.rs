@@ -59,6 +59,8 @@ pub(super) struct Revisions {
     keys: RangeMap<Option<u64>>,
     written: Vec<KeyRange>,
     prepared: RangeMap<PreparedWrite>,
+    /// The anchor, its part and their revision. Most callers never ask, so this joins `keys` only when one does.
+    commit: Option<(Bytes, TxnPart, u64)>,
     pub(super) applied: Option<oneshot::Receiver<Applied>>,
 }
 
@@ -109,10 +111,17 @@ impl Revisions {
         }
     }
 
-    pub(super) fn note_commit(&mut self, anchor: &Bytes, part: &TxnPart, revision: u64) {
-        let written = || writes_of(part).map(|(range, _)| range);
+    pub(super) fn note_commit(&mut self, anchor: Bytes, part: TxnPart, revision: u64) {
+        self.commit = Some((anchor, part, revision));
+    }
+
+    fn include_commit(&mut self) {
+        let Some((anchor, part, revision)) = self.commit.take() else {
+            return;
+        };
+        let written = || writes_of(&part).map(|(range, _)| range);
         let read = part.reads.iter().map(|read| between(&read.start, &read.end));
-        for range in read.chain(written()).chain([single(anchor)]) {
+        for range in read.chain(written()).chain([single(&anchor)]) {
             self.keys.insert(range, Some(revision));
         }
         self.written.extend(written());
@@ -121,6 +130,7 @@ impl Revisions {
     /// Waits for the revisions of the prepared writes. The transaction has committed, so this cannot fail, and
     /// leaves the caller time to answer.
     pub(super) async fn complete(&mut self, budget: &Budget, acts: &[Act]) {
+        self.include_commit();
         if self.prepared.iter().next().is_some() {
             let clock = &budget.client.config().clock;
             let _ = within(clock, budget.left() / 2, Box::pin(self.collect(budget, acts))).await;
@@ -152,7 +162,8 @@ impl Revisions {
     }
 
     /// Adds the revisions to the results of `acts`, and to the pairs that the transaction read after writing them.
-    pub(super) fn attach(&self, mut result: TransactionResult, acts: &[Act], first: &Bytes) -> Executed {
+    pub(super) fn attach(mut self, mut result: TransactionResult, acts: &[Act], first: &Bytes) -> Executed {
+        self.include_commit();
         for pair in result.results.iter_mut().flat_map(pairs_read) {
             for revision in [&mut pair.create_revision, &mut pair.mod_revision] {
                 if *revision == 0 {
