@@ -330,7 +330,7 @@ pub struct CompactArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     after_help = "A prefix or range is deleted atomically if it has at most 1,000 keys in each shard, \
-                  and key by key otherwise. Any range of an entity is deleted atomically."
+                  and in parts otherwise. Any range of an entity is deleted atomically."
 )]
 pub struct DeleteArgs {
     /// The key

@@ -1,28 +1,30 @@
 //! Count, export and delete a range of any size, a page at a time.
 
 use std::collections::BTreeSet;
-use std::future::ready;
 use std::io::{BufWriter, Write};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use client::entity::layout::{self, KeyKind};
 use client::{
     Action, ActionResult, Client, KeyRange, KeyValue, MutationError, ReadMode, SavingScan, Scan,
     SnapshotToken, Transaction,
 };
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{TryStreamExt, stream};
 use godwit_node::host::Shortage;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::VerbError;
 use super::kv::{failed_write, unread, unwritten};
 use super::scan::snapshot_at;
-use super::text::{self, counted, octets};
+use super::text::{self, Octets, counted};
 use crate::output::notice;
 
-/// Concurrent writes, which the SDK batches into few log entries.
-pub(super) const IN_FLIGHT_MAX: usize = 512;
+/// Pages of keys that are deleted at once.
+const PAGES_IN_FLIGHT: usize = 4;
+/// What a pipe holds.
+const EXPORT_BUFFER_BYTES: usize = 64 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Counts keys or rows, and reports the count while the work is long.
@@ -108,7 +110,10 @@ pub(super) async fn export_scan(
     out: &mut dyn Write,
 ) -> Result<u64, VerbError> {
     let failed = |error| unread(text::range(&range.start, &range.end), error);
-    let (mut scan, mut out) = (SavingScan::new(client, scan), BufWriter::new(out));
+    let (mut scan, mut out) = (
+        SavingScan::new(client, scan),
+        BufWriter::with_capacity(EXPORT_BUFFER_BYTES, out),
+    );
     let (mut progress, collections) = (Progress::new("exported", "key"), client.collection_names());
     while let Some(pair) = scan
         .next()
@@ -117,12 +122,11 @@ pub(super) async fn export_scan(
     {
         let stored =
             layout::parse(&pair.key).filter(|it| collections.iter().any(|name| name == it.collection));
-        let line = match stored.map(|it| (format!("{}/{}", it.collection, it.id), it.kind)) {
-            None => exported(None, &pair.key, &pair),
-            Some((name, KeyKind::Data { key, .. })) => exported(Some(&name), key, &pair),
+        match stored.map(|it| (format!("{}/{}", it.collection, it.id), it.kind)) {
+            None => write_line(&mut out, None, &pair.key, &pair)?,
+            Some((name, KeyKind::Data { key, .. })) => write_line(&mut out, Some(&name), key, &pair)?,
             Some((_, KeyKind::Locator | KeyKind::Marker { .. })) => continue,
-        };
-        writeln!(out, "{line}")?;
+        }
         progress.add(1);
     }
     out.flush()?;
@@ -130,20 +134,41 @@ pub(super) async fn export_scan(
 }
 
 /// A line of an export. An entity's line has no `key`, so that release 0.3 cannot import it as a plain key.
-pub(super) fn exported(entity: Option<&str>, key: &[u8], pair: &KeyValue) -> Value {
-    let mut line = match entity {
-        Some(name) => json!({ "entity": name, "entity_key": octets(key) }),
-        None => json!({ "key": octets(key) }),
+#[derive(Serialize)]
+struct Line<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    entity: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    entity_key: Option<Octets<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Octets<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_text: Option<String>,
+    value: Octets<'a>,
+}
+
+pub(super) fn write_line(
+    mut out: impl Write,
+    entity: Option<&str>,
+    key: &[u8],
+    pair: &KeyValue,
+) -> std::io::Result<()> {
+    let lease = text::nonzero(pair.lease);
+    let line = Line {
+        entity,
+        entity_key: entity.map(|_| Octets::of(key)),
+        expires_at_ms: text::nonzero(pair.expires_at_ms),
+        key: entity.is_none().then(|| Octets::of(key)),
+        lease,
+        lease_text: lease.map(|lease| lease.to_string()),
+        value: Octets::of(&pair.value),
     };
-    line["value"] = octets(&pair.value);
-    if pair.expires_at_ms != 0 {
-        line["expires_at_ms"] = json!(pair.expires_at_ms);
-    }
-    if pair.lease != 0 {
-        line["lease"] = json!(pair.lease);
-        line["lease_text"] = json!(pair.lease.to_string());
-    }
-    line
+    serde_json::to_writer(&mut out, &line)?;
+    out.write_all(b"\n")
 }
 
 /// Deletes a range, atomically if one transaction can. Returns the number of keys, which is unknown if the
@@ -157,12 +182,8 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
         client.flush().await;
         let error = match deleted {
             Ok(done) => return Ok(keys_deleted(done.results).filter(|_| !is_count_lost)),
-            // Too many keys, or too many for the free memory. A collection would stop the deletions partway.
-            Err(MutationError::TooLarge { .. } | MutationError::Invalid { .. })
-                if !overlaps_collection(client, range) =>
-            {
-                break;
-            }
+            // A collection would stop the deletions partway.
+            Err(error) if is_too_much(&error) && !overlaps_collection(client, range) => break,
             Err(error) => error,
         };
         let lack = lack_of_memory(&error);
@@ -177,55 +198,66 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
     }
     let (mut progress, mut unsure) = (Progress::new("deleted", "key"), Unsure::default());
     // Each pass scans anew, since the wait may outlast the retention of the scan's revision.
-    while let Some(cause) = delete_each(client, range, &mut progress, &mut unsure).await? {
+    while let Some(cause) = delete_pages(client, range, &mut progress, &mut unsure).await? {
         wait_for_memory(&cause).await;
     }
+    client.flush().await;
     Ok((!is_count_lost).then_some(progress.keys + unsure.0.len() as u64))
 }
 
 /// The keys whose deletion had an unknown outcome. One that no later pass finds was deleted by it.
 #[derive(Default)]
-struct Unsure(BTreeSet<Vec<u8>>);
+struct Unsure(BTreeSet<Bytes>);
 
 impl Unsure {
-    /// Takes the outcome of a deletion, which says whether the key existed. Returns whether to count the key now.
-    fn note(&mut self, key: &[u8], outcome: Result<bool, &MutationError>) -> bool {
+    /// Takes the outcome of deleting `keys`, which says how many existed. Returns how many to count now.
+    fn note(&mut self, keys: &[Bytes], outcome: Result<u64, &MutationError>) -> u64 {
         match outcome {
-            Ok(existed) => self.0.remove(key) || existed,
-            Err(error) => {
-                self.0.extend(error.is_outcome_unknown().then(|| key.to_vec()));
-                false
+            Ok(deleted) => deleted.max(keys.iter().filter(|key| self.0.remove(*key)).count() as u64),
+            Err(error) if error.is_outcome_unknown() => {
+                self.0.extend(keys.iter().map(|key| Bytes::copy_from_slice(key)));
+                0
             }
+            Err(_) => 0,
         }
     }
 }
 
-/// Deletes the keys one by one. Ends early, with the cause, if a host has no memory for more deletions.
-async fn delete_each(
+/// Deletes the keys a page at a time. Ends early, with the cause, if a host has no memory for more deletions.
+async fn delete_pages(
     client: &Client,
     range: &KeyRange,
     progress: &mut Progress,
     unsure: &mut Unsure,
 ) -> Result<Option<String>, VerbError> {
-    let has_failed = AtomicBool::new(false);
-    let pairs = pairs(client, range).take_while(|_| ready(!has_failed.load(Relaxed)));
-    let deletions = pairs.map_ok(|pair| {
-        // A slice would keep the page's values in memory.
-        let key = pair.key.to_vec();
-        async move { Ok::<_, VerbError>((client.delete(key.clone()).await, key)) }
-    });
-    let mut deletions = deletions.try_buffer_unordered(IN_FLIGHT_MAX);
+    let has_failed = &AtomicBool::new(false);
+    let pages = stream::try_unfold(
+        Some(client.scan_keys(range.clone(), usize::MAX)),
+        |scan| async move {
+            let Some(mut scan) = scan.filter(|_| !has_failed.load(Relaxed)) else {
+                return Ok(None);
+            };
+            let page = scan.next_page().await;
+            let page = page.map_err(|error| unread(text::range(&range.start, &range.end), error))?;
+            let keys = Vec::from_iter(page.pairs.into_iter().map(|pair| pair.key));
+            Ok(Some((keys, (!page.next.is_empty()).then_some(scan))))
+        },
+    );
+    let deletions = pages.map_ok(|keys| async move { Ok(delete_page(client, &keys).await) });
+    let mut deletions = Box::pin(deletions.try_buffer_unordered(PAGES_IN_FLIGHT));
     let (mut lack, mut failure) = (None, None);
-    while let Some((deleted, key)) = deletions
+    while let Some(parts) = deletions
         .try_next()
         .await
         .map_err(|error| progress.interrupted(error))?
     {
-        progress.add(unsure.note(&key, deleted.as_ref().map(|it| it.existed)).into());
-        if let Err(error) = deleted {
-            has_failed.store(true, Relaxed);
-            lack = lack.or_else(|| lack_of_memory(&error).map(str::to_owned));
-            failure = failure.or_else(|| Some(unwritten(&key, error)));
+        for (keys, deleted) in parts {
+            progress.add(unsure.note(&keys, deleted.as_ref().copied()));
+            if let Err(error) = deleted {
+                has_failed.store(true, Relaxed);
+                lack = lack.or_else(|| lack_of_memory(&error).map(str::to_owned));
+                failure = failure.or_else(|| Some(unwritten(&keys[0], error)));
+            }
         }
     }
     // A deletion whose last attempt was cut short does not name the lack. The next pass repeats any other failure.
@@ -233,6 +265,44 @@ async fn delete_each(
         Some(error) if lack.is_none() => Err(progress.interrupted(error)),
         _ => Ok(lack),
     }
+}
+
+/// Deletes adjacent keys in as few parts as the hosts take. Returns the outcome of each part, up to the first failure.
+async fn delete_page(client: &Client, mut rest: &[Bytes]) -> Vec<(Vec<Bytes>, Result<u64, MutationError>)> {
+    let (mut parts, mut length) = (Vec::new(), rest.len());
+    while !rest.is_empty() {
+        let (keys, later) = rest.split_at(length.min(rest.len()));
+        let deleted = delete_adjacent(client, keys).await;
+        if keys.len() > 1 && deleted.as_ref().is_err_and(is_too_much) {
+            length = keys.len() / 2;
+            continue;
+        }
+        rest = if deleted.is_ok() { later } else { &[] };
+        parts.push((keys.to_vec(), deleted));
+    }
+    parts
+}
+
+/// Only the deletion of a single key waits for memory. If a reply was lost, all keys are taken to have existed.
+async fn delete_adjacent(client: &Client, keys: &[Bytes]) -> Result<u64, MutationError> {
+    match keys {
+        [] => Ok(0),
+        [key] => Ok(client.delete(key.clone()).await?.existed.into()),
+        [first, .., last] => {
+            let deletion =
+                Transaction::new().then(Action::delete_range(KeyRange::of(&first[..]..=&last[..])));
+            let results = client.transact(deletion).await?.results;
+            Ok(keys_deleted(results).unwrap_or(keys.len() as u64))
+        }
+    }
+}
+
+/// Whether a range has too many keys for one transaction, or for the free memory.
+fn is_too_much(error: &MutationError) -> bool {
+    matches!(
+        error,
+        MutationError::TooLarge { .. } | MutationError::Invalid { .. }
+    )
 }
 
 /// The cause, if a host refused a write for its memory until the deadline.
@@ -265,12 +335,6 @@ fn overlaps_collection(client: &Client, range: &KeyRange) -> bool {
     prefixes.any(|prefix| range.contains(prefix.as_bytes()) || range.start.starts_with(prefix.as_bytes()))
 }
 
-fn pairs(client: &Client, range: &KeyRange) -> impl Stream<Item = Result<KeyValue, VerbError>> + Unpin {
-    client
-        .scan_keys(range.clone(), usize::MAX)
-        .map_err(|error| unread(text::range(&range.start, &range.end), error))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -282,11 +346,13 @@ mod tests {
             cause: String::new(),
         };
         let mut unsure = Unsure::default();
-        for key in ["gone", "kept", "late"] {
-            assert!(!unsure.note(key.as_bytes(), Err(&lost)));
-        }
-        assert!(unsure.note(b"kept", Ok(true)) && unsure.note(b"late", Ok(false)));
-        assert!(!unsure.note(b"deleted by another", Ok(false)));
-        assert_eq!(Vec::from_iter(unsure.0), [b"gone".to_vec()]);
+        let [gone, kept, late, other] = ["gone", "kept", "late", "deleted by another"].map(Bytes::from);
+        assert_eq!(
+            unsure.note(&[gone.clone(), kept.clone(), late.clone()], Err(&lost)),
+            0
+        );
+        assert_eq!([unsure.note(&[kept], Ok(1)), unsure.note(&[late], Ok(0))], [1, 1]);
+        assert_eq!(unsure.note(&[other], Ok(0)), 0);
+        assert_eq!(Vec::from_iter(unsure.0), [gone]);
     }
 }

@@ -155,7 +155,7 @@ impl Verb<'_> {
         if bulk::reads_stale(&client) {
             let mut pairs = scan(entity, range, Order::Ascending);
             while let Some(pair) = pairs.try_next().await? {
-                writeln!(self.out, "{}", bulk::exported(Some(name), &pair.key, &pair))?;
+                bulk::write_line(&mut *self.out, Some(name), &pair.key, &pair)?;
                 keys += 1;
             }
         } else if let Some((snapshot, stored)) = entity.stored_snapshot(&range).await? {

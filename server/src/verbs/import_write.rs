@@ -16,13 +16,15 @@ use futures_util::{FutureExt, StreamExt, stream};
 use godwit_backup::{Batched, PUTS_AT_ONCE, Room, is_refusal, write_batch};
 
 use super::VerbError;
-use super::bulk::{IN_FLIGHT_MAX, Progress, lack_of_memory};
+use super::bulk::{Progress, lack_of_memory};
 use super::entity::Access;
 use super::import_window::{Put, Window};
 use super::kv::failed_write;
 use super::text::{abridged, escaped};
 use crate::output::notice;
 
+/// Concurrent writes, which the SDK batches into few log entries.
+const IN_FLIGHT_MAX: usize = 512;
 /// Plain keys under way. That allows 100,000 a second over a round trip of 80 ms.
 const PAIRS_AT_ONCE: usize = 8_192;
 

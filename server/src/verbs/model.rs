@@ -342,7 +342,8 @@ fn print(model: &TrainedModel, report: &GateReport, json: bool, out: &mut dyn Wr
         match report.choice {
             GateChoice::Challenger => "validation passed".to_owned(),
             GateChoice::Active => "validation failed; a cluster would keep its active model".to_owned(),
-            GateChoice::Rule(rule) => format!("validation failed; a cluster would use the simple policy \"{rule}\""),
+            GateChoice::Rule(rule) =>
+                format!("validation failed; a cluster would use the simple policy \"{rule}\""),
         }
     )
 }

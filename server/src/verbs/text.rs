@@ -9,6 +9,7 @@ use bytesize::ByteSize;
 use client::proto::ShardStatus;
 use comfy_table::{CellAlignment, LineStyle, Table, TableStyle};
 use jiff::Timestamp;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 /// A line under the header, and nothing else that is not content: listings may be long.
@@ -163,11 +164,24 @@ pub(super) fn bytes(count: u64) -> String {
 }
 
 /// Bytes in JSON: a string where they are UTF-8, else `{"hex": ".."}`.
-pub(super) fn octets(bytes: &[u8]) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({ "hex": hex::encode(bytes) }),
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum Octets<'a> {
+    Text(&'a str),
+    Binary { hex: String },
+}
+
+impl<'a> Octets<'a> {
+    pub(super) fn of(bytes: &'a [u8]) -> Self {
+        let binary = |_| Self::Binary {
+            hex: hex::encode(bytes),
+        };
+        str::from_utf8(bytes).map_or_else(binary, Self::Text)
     }
+}
+
+pub(super) fn octets(bytes: &[u8]) -> Value {
+    json!(Octets::of(bytes))
 }
 
 /// An id or a time that is absent where the protocol says 0.
