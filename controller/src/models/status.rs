@@ -48,8 +48,12 @@ impl Models {
 
 fn rule_reason(keeper: &ModelKeeper, rule: &str) -> String {
     match keeper.loaded.as_deref() {
-        _ if keeper.serving == rule => "validation chose this simple policy, since no model came near it".to_owned(),
-        Some(loaded) if loaded == rule => format!("the simple policy \"{rule}\" forecast recent windows worse"),
+        _ if keeper.serving == rule => {
+            "validation chose this simple policy, since no model came near it".to_owned()
+        }
+        Some(loaded) if loaded == rule => {
+            format!("the simple policy \"{rule}\" forecast recent windows worse")
+        }
         _ => format!("the simple policy \"{rule}\" takes over when this window ends"),
     }
 }

@@ -43,7 +43,11 @@ pub(super) async fn follow_travelers(
     let remote = travel(traffic, fixed, interval).await;
     add_figures(report, "", remote, FOLLOWED_WITHIN_FIXED);
     let is_fixed = !deployment.has_learned().await?;
-    report.at_least("travel: measured before the criterion changed", is_fixed.into(), 1.0);
+    report.at_least(
+        "travel: measured before the criterion changed",
+        is_fixed.into(),
+        1.0,
+    );
 
     let started = Instant::now();
     travel(traffic, teachers, interval).await;
