@@ -394,6 +394,9 @@ fn select(
         match (query.content, head) {
             (ScanContent::Count, _) => page.count += 1,
             (ScanContent::Keys, Some(head)) => versions.push(Selected::Key(without_value(key, &head))),
+            (ScanContent::Pairs, Some(head)) if is_only_a_key(inner, key, &head) => {
+                versions.push(Selected::Key(without_value(key, &head)));
+            }
             _ => versions.push(Selected::Row(inner.locate(key, revision))),
         }
         taken += 1;
@@ -408,6 +411,13 @@ fn select(
         unfinished: cut.map(|_| (taken, used)),
         generation: inner.state.range.r#gen,
     })
+}
+
+/// Whether the index has all of a current version, as for an entity's marker. Between the slices of an entry, a deleted
+/// key may have left the tables of leases and expiries before the index.
+fn is_only_a_key(inner: &Inner, key: &[u8], head: &Head) -> bool {
+    let is_timed = || inner.state.leases.of(key) != 0 || inner.state.expiries.of(key).is_some();
+    head.value_len == 0 && !inner.is_amid_entry && !is_timed()
 }
 
 fn without_value(key: &[u8], head: &Head) -> KeyValue {

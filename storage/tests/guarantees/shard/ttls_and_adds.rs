@@ -8,12 +8,12 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
 use storage::failpoint::HostFailpoints;
-use storage::shard::command::{Act, Action, Mutation, Operation, Put, Transaction};
+use storage::shard::command::{Act, Action, GrantLease, Mutation, Operation, Put, Transaction};
 use storage::shard::intents::{Part, ReadSpan, Step, StepKind, TxnId};
 use storage::shard::ttl::Stamp;
 use storage::shard::{
     Absorb, Acted, Freeze, LEASES_UNLIMITED, MergeStep, OutcomeKind, REQUEST_ID_LIFE_MS, Refusal, Rules,
-    ShardIdentity, ShardStore, Split, Successor, Upkeep, encode_merge_step, encode_split,
+    ShardIdentity, ShardStore, Split, Successor, Upkeep, encode_merge_step, encode_split, from_memory,
 };
 use storage::sim_disk::SimDisk;
 
@@ -234,6 +234,32 @@ fn expiring(key: &str, ttl_ms: u64) -> Put {
         ttl_ms,
         ..Put::default()
     }
+}
+
+#[test]
+fn a_scan_reads_no_row_for_an_empty_value_unless_it_has_a_lease_or_expires() {
+    let mut shard = Shard::new();
+    shard.stamp.unix_ms = 1_000;
+    shard.run(Operation::GrantLease(GrantLease {
+        key: "a".into(),
+        lease: 5,
+        ttl_ms: 9_000,
+        on: None,
+    }));
+    let leased = Put {
+        lease: 5,
+        ..expiring("c", 0)
+    };
+    for put in [expiring("a", 0), expiring("b", 9_000), leased] {
+        shard.run(Operation::Put(put));
+    }
+    checkpoint(&shard.store);
+    let scan = |start: &[u8], end: &[u8]| shard.store.scan(start, Some(end), 10, usize::MAX).unwrap().pairs;
+    let each = ["a", "b", "c"].map(|key| shard.store.get(key.as_bytes()).unwrap().unwrap());
+    assert!(each[1].expires_at_ms > 0 && each[2].lease == 5, "{each:?}");
+    assert_eq!(scan(b"a", b"d"), each);
+    assert_eq!(from_memory(|| scan(b"a", b"b")).unwrap(), each[..1]);
+    assert!(from_memory(|| shard.store.get(b"a")).is_none());
 }
 
 proptest! {
