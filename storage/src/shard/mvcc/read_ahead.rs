@@ -6,8 +6,8 @@
 //! are used before they are evicted. Only those are looked up in the index: looking up a whole block costs more than
 //! reading it again.
 //!
-//! One pass over a shard that exceeds the cache leaves nothing in it: rows are dropped as they are returned. All room
-//! then goes to those that are still to come.
+//! A block with more rows ahead than its share shows that the scan exceeds the cache. Rows then leave the cache as they
+//! are returned, so that all room goes to those that are still to come.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
@@ -32,8 +32,6 @@ const HELD_BYTES_MAX: usize = 1 << 20;
 struct Share {
     room_bytes: u64,
     shard_bytes: u64,
-    /// Rows are cached only until the scan has returned them.
-    is_transient: bool,
 }
 
 /// Reads the versions of one page. The shard's lock must not be held.
@@ -43,7 +41,10 @@ pub(crate) struct PageReader<'a> {
     /// Of a descending scan: its lowest key.
     down_to: Option<&'a [u8]>,
     is_long: bool,
-    is_one_pass: bool,
+    /// A block has shown it.
+    exceeds_cache: bool,
+    /// The last key of the page, from the first miss on.
+    last_key: Bytes,
     /// As of the page's first miss.
     share: Option<Share>,
     /// From the first miss on, the keys of the rows still to be read, with the records of those whose block was read.
@@ -59,7 +60,8 @@ impl<'a> PageReader<'a> {
             end,
             down_to: None,
             is_long: rows >= PAGE_ROWS_MIN,
-            is_one_pass: false,
+            exceeds_cache: false,
+            last_key: Bytes::new(),
             share: None,
             expected: BTreeMap::new(),
             held_bytes: 0,
@@ -69,13 +71,6 @@ impl<'a> PageReader<'a> {
     pub(super) fn descending(self, start: &'a [u8]) -> Self {
         Self {
             down_to: Some(start),
-            ..self
-        }
-    }
-
-    pub(super) fn in_one_pass(self) -> Self {
-        Self {
-            is_one_pass: true,
             ..self
         }
     }
@@ -97,8 +92,12 @@ impl<'a> PageReader<'a> {
             }
             cached::will_block()?;
             if self.expected.is_empty() {
-                let in_file = later.filter(|it| it.is_in_file());
+                let mut last_key = &version.key;
+                let in_file = later
+                    .inspect(|it| last_key = &it.key)
+                    .filter(|it| it.is_in_file());
                 self.expected = in_file.map(|it| (row_key(it.revision, &it.key), None)).collect();
+                self.last_key = last_key.clone();
             }
             record = self.read_block(&version);
         }
@@ -110,7 +109,7 @@ impl<'a> PageReader<'a> {
                 .read_uncached()
                 .inspect_err(|error| error.note_in(self.shared))?,
         };
-        if !self.share().is_transient {
+        if !self.exceeds_cache {
             row_cache.insert(owner.replica_id, version.revision, &version.key, &row);
         }
         Ok(row.into_version(version.key, version.revision))
@@ -131,13 +130,10 @@ impl<'a> PageReader<'a> {
         let (key, share) = (row_key(version.revision, &version.key), self.share());
         let found = version.file()?.look_at_block(&key, |block| {
             self.hold_expected(block);
-            (
-                record_of(block, &key),
-                self.choose_neighbors(block, &version.key, share),
-            )
+            (record_of(block, &key), self.choose_neighbors(block, share))
         });
         let (record, neighbors) = found.ok()??;
-        self.cache_live(neighbors, share);
+        self.cache_live(neighbors);
         record
     }
 
@@ -157,31 +153,31 @@ impl<'a> PageReader<'a> {
     }
 
     fn share(&mut self) -> Share {
-        let (shared, is_one_pass) = (self.shared, self.is_one_pass);
+        let shared = self.shared;
         *self.share.get_or_insert_with(|| {
             let room_bytes = shared.row_cache.read_ahead_bytes();
             let keys = &shared.read().state.keys;
-            let shard_bytes = keys.live_bytes() + keys.live_keys() * ROW_OVERHEAD_BYTES;
             Share {
                 room_bytes,
-                shard_bytes,
-                is_transient: is_one_pass && shard_bytes > shared.row_cache.capacity_bytes(),
+                shard_bytes: keys.live_bytes() + keys.live_keys() * ROW_OVERHEAD_BYTES,
             }
         })
     }
 
-    /// The block's share of rows that the scan reaches first after the key `at`, without those of this page.
-    fn choose_neighbors(&self, block: &[BorrowedRow<'_>], at: &[u8], share: Share) -> Vec<StoredRow> {
+    /// The block's share of rows that the scan reaches first after this page.
+    fn choose_neighbors(&mut self, block: &[BorrowedRow<'_>], share: Share) -> Vec<StoredRow> {
         let count = (share.room_bytes.saturating_mul(block.len() as u64) / share.shard_bytes.max(1)) as usize;
         if count == 0 {
             return Vec::new();
         }
+        let at = &self.last_key[..];
         let (start, end) = self.down_to.map_or((at, self.end), |start| (start, Some(at)));
         let mut ahead = Vec::from_iter(block.iter().filter_map(|&(stored_key, record)| {
             let (_, key) = split_row_key(stored_key)?;
             (key != at && bounds::contains(start, end, key)).then_some((key, stored_key, record))
         }));
         if count < ahead.len() {
+            self.exceeds_cache |= share.shard_bytes > self.shared.row_cache.capacity_bytes();
             ahead.select_nth_unstable_by(count, |one, other| match self.down_to {
                 None => one.0.cmp(other.0),
                 Some(_) => other.0.cmp(one.0),
@@ -190,7 +186,6 @@ impl<'a> PageReader<'a> {
         }
         ahead
             .into_iter()
-            .filter(|&(_, stored_key, _)| !self.expected.contains_key(stored_key))
             .map(|(_, stored_key, record)| {
                 (Bytes::copy_from_slice(stored_key), Bytes::copy_from_slice(record))
             })
@@ -198,7 +193,7 @@ impl<'a> PageReader<'a> {
     }
 
     /// Damage is left for whoever reads the damaged row.
-    fn cache_live(&self, mut rows: Vec<StoredRow>, share: Share) {
+    fn cache_live(&self, mut rows: Vec<StoredRow>) {
         let Shared { row_cache, owner, .. } = self.shared;
         if !rows.is_empty() {
             let keys = &self.shared.read().state.keys;
@@ -213,7 +208,7 @@ impl<'a> PageReader<'a> {
             if let Some((revision, key)) = split_row_key(&stored_key)
                 && let Ok(row) = unseal::<Row>(Kind::Row, &stored_key, record)
             {
-                match share.is_transient {
+                match self.exceeds_cache {
                     true => row_cache.insert_until_scanned(owner.replica_id, revision, key, &row),
                     false => row_cache.insert(owner.replica_id, revision, key, &row),
                 }

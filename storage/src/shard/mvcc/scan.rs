@@ -34,8 +34,6 @@ pub struct ScanQuery {
     pub bytes_max: usize,
     /// Whether the last pair may exceed it.
     pub overflow: Overflow,
-    /// The rows are unlikely to be read again soon, as in an export.
-    pub is_one_pass: bool,
     /// Where the later pages end, if they lie beyond `span`. Only read-ahead uses it.
     pub scan_end: Option<Bytes>,
 }
@@ -137,7 +135,6 @@ impl ScanQuery {
             limit: usize::MAX,
             bytes_max: usize::MAX,
             overflow: Overflow::Included,
-            is_one_pass: false,
             scan_end: None,
         }
     }
@@ -324,9 +321,6 @@ impl ShardStore {
         let (mut reader, mut used) = (PageReader::new(&self.shared, selected.len(), end), 0);
         if query.order == ScanOrder::Descending {
             reader = reader.descending(&query.span.start);
-        }
-        if query.is_one_pass {
-            reader = reader.in_one_pass();
         }
         page.pairs.reserve_exact(selected.len());
         let mut selected = selected.into_iter();

@@ -28,7 +28,7 @@ fn write_scattered(disk: &Arc<SimDisk>, path: &Path) {
 }
 
 #[test]
-fn one_pass_reads_ahead_beyond_its_pages_and_leaves_no_row_in_a_small_cache() {
+fn only_a_scan_that_exceeds_the_cache_drops_the_rows_that_it_has_returned() {
     let (disk, path) = (Arc::new(SimDisk::new(1)), Path::new("/shard"));
     write_scattered(&disk, path);
     let row_cache = RowCache::new(300_000);
@@ -38,20 +38,27 @@ fn one_pass_reads_ahead_beyond_its_pages_and_leaves_no_row_in_a_small_cache() {
     };
     let store = ShardStore::open(disk, path, &identity(1), cached).unwrap();
     let key = |number: u64| bytes::Bytes::from(format!("k{number:04}"));
-    store.get(&key(KEYS / 2)).unwrap();
-    let before = row_cache.stats();
-    for first in (0..KEYS).step_by(40) {
-        let query = ScanQuery {
-            is_one_pass: true,
-            scan_end: Some(key(KEYS)),
-            ..ScanQuery::of(KeyRun::new(&key(first), &key(first + 40)))
-        };
-        let pairs = store.scan_page(&query).unwrap().unwrap().pairs;
-        assert!(pairs.len() == 40 && pairs.iter().all(|pair| pair.value == pair.key.repeat(20)));
-    }
-    let after = row_cache.stats();
-    assert!(after.misses < KEYS / 10, "{after:?}");
-    assert_eq!(after.bytes, before.bytes);
+    let misses_of_scan = |keys: std::ops::Range<u64>| {
+        let before = row_cache.stats().misses;
+        for first in keys.clone().step_by(40) {
+            let query = ScanQuery {
+                scan_end: Some(key(keys.end)),
+                ..ScanQuery::of(KeyRun::new(&key(first), &key(first + 40)))
+            };
+            let pairs = store.scan_page(&query).unwrap().unwrap().pairs;
+            assert!(pairs.len() == 40 && pairs.iter().all(|pair| pair.value == pair.key.repeat(20)));
+        }
+        row_cache.stats().misses - before
+    };
+    assert!(misses_of_scan(0..120) > 0);
+    assert_eq!(misses_of_scan(0..120), 0);
+    let misses = misses_of_scan(120..KEYS);
+    assert!(misses < KEYS / 10, "{misses}");
+    assert_eq!(
+        misses_of_scan(0..120),
+        0,
+        "the long scan has displaced the short one's rows"
+    );
 }
 
 #[test]

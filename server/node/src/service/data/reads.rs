@@ -219,7 +219,6 @@ pub(super) fn scan_query(host: &Host, request: &Request, scan: &client::proto::S
         } else {
             Overflow::Included
         },
-        is_one_pass: request.in_snapshot,
         scan_end: scan.scan_end.clone(),
     }
 }
