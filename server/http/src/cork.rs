@@ -9,8 +9,9 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
+use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::lock;
 
@@ -18,14 +19,39 @@ use crate::lock;
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// Only the future that [`Cork::run`] drives may write to it.
-pub(crate) struct Corked<S>(Arc<Mutex<BufWriter<S>>>);
+pub(crate) struct Corked<S>(Arc<Mutex<Buffered<S>>>);
 
 /// Flushes a [`Corked`] socket.
-pub(crate) struct Cork<S>(Arc<Mutex<BufWriter<S>>>);
+pub(crate) struct Cork<S>(Arc<Mutex<Buffered<S>>>);
 
-pub(crate) fn cork<S: AsyncWrite>(socket: S) -> (Corked<S>, Cork<S>) {
-    let socket = Arc::new(Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, socket)));
+/// Unlike a `BufWriter`, it has no buffer while it is idle, as most connections are.
+struct Buffered<S> {
+    socket: S,
+    unwritten: BytesMut,
+}
+
+pub(crate) fn cork<S>(socket: S) -> (Corked<S>, Cork<S>) {
+    let unwritten = BytesMut::new();
+    let socket = Arc::new(Mutex::new(Buffered { socket, unwritten }));
     (Corked(socket.clone()), Cork(socket))
+}
+
+impl<S: AsyncWrite + Unpin> Buffered<S> {
+    /// Writes the buffer, and returns the socket for what is to follow it.
+    fn poll_drained(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut S>>> {
+        while !self.unwritten.is_empty() {
+            match ready!(Pin::new(&mut self.socket).poll_write(context, &self.unwritten))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.unwritten.advance(written),
+            }
+        }
+        self.unwritten = BytesMut::new();
+        Poll::Ready(Ok(Pin::new(&mut self.socket)))
+    }
+
+    fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_drained(context))?.poll_flush(context)
+    }
 }
 
 impl<S: AsyncWrite + Unpin> Cork<S> {
@@ -35,12 +61,12 @@ impl<S: AsyncWrite + Unpin> Cork<S> {
         poll_fn(|context| {
             let outcome = connection.as_mut().poll(context);
             let mut socket = lock(&self.0);
-            if outcome.is_pending() && !has_yielded && !socket.buffer().is_empty() {
+            if outcome.is_pending() && !has_yielded && !socket.unwritten.is_empty() {
                 has_yielded = true;
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let flushed = Pin::new(&mut *socket).poll_flush(context);
+            let flushed = socket.poll_flush(context);
             if outcome.is_pending() {
                 ready!(flushed)?;
                 has_yielded = false;
@@ -51,19 +77,19 @@ impl<S: AsyncWrite + Unpin> Cork<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Corked<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Corked<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut *lock(&self.0)).poll_read(context, buffer)
+        Pin::new(&mut lock(&self.0).socket).poll_read(context, buffer)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *lock(&self.0)).poll_write(context, bytes)
+        self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -71,7 +97,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *lock(&self.0)).poll_write_vectored(context, parts)
+        let (mut buffered, bytes) = (lock(&self.0), parts.iter().map(|part| part.len()).sum::<usize>());
+        if buffered.unwritten.len() + bytes > BUFFER_BYTES {
+            let socket = ready!(buffered.poll_drained(context))?;
+            if bytes >= BUFFER_BYTES {
+                return socket.poll_write_vectored(context, parts);
+            }
+        }
+        parts
+            .iter()
+            .for_each(|part| buffered.unwritten.extend_from_slice(part));
+        Poll::Ready(Ok(bytes))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -83,7 +119,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *lock(&self.0)).poll_shutdown(context)
+        ready!(lock(&self.0).poll_drained(context))?.poll_shutdown(context)
     }
 }
 
