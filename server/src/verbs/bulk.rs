@@ -283,7 +283,7 @@ async fn delete_page(client: &Client, mut rest: &[Bytes]) -> Vec<(Vec<Bytes>, Re
     parts
 }
 
-/// Only the deletion of a single key waits for memory. If a reply was lost, all keys are taken to have existed.
+/// A single key is never refused as too many. If a reply was lost, all keys are taken to have existed.
 async fn delete_adjacent(client: &Client, keys: &[Bytes]) -> Result<u64, MutationError> {
     match keys {
         [] => Ok(0),

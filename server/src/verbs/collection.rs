@@ -276,7 +276,7 @@ async fn explain(connect: &ConnectArgs, EntityArg { name }: &EntityArg) -> Resul
         ),
         ("reason", found.reason),
         (
-            "rule",
+            "criterion",
             found.rule.map_or_else(|| "-".to_owned(), |rule| rule.description),
         ),
     ];
