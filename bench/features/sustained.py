@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import count
 
-from apis import EtcdApi, StoreApi, numbered
+from apis import CONCURRENCY, EtcdApi, StoreApi, numbered
 from servers import Etcd, Godwit, Server
 from table import Section, Table
 from wires import Call, Grpc
@@ -54,6 +54,9 @@ class Load:
                 while is_open and self._idle:
                     lane = self._idle.pop()
                     running[self._start(api, lane)] = lane
+                    # Otherwise the server would rest while the driver prepares all puts.
+                    if len(self._idle) % CONCURRENCY == 0:
+                        wire.flush()
                 for call in wire.poll():
                     if call.is_done:
                         self._finish(call, running.pop(call))

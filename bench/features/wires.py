@@ -96,6 +96,12 @@ class Grpc(Wire):
             self._frame(self.DATA, flags, self._last, raw[at : at + self.FRAME_BYTES])
         return self._calls.setdefault(self._last, Call(route))
 
+    def flush(self) -> None:
+        """Sends the calls that were started. Otherwise that happens when the driver has to wait."""
+        if self._out:
+            self._socket.sendall(self._out)
+            self._out.clear()
+
     def poll(self) -> Iterable[Call]:
         while not self._changed:
             self._receive()
@@ -117,9 +123,7 @@ class Grpc(Wire):
         self._out += struct.pack(">IBI", len(payload) << 8 | kind, flags, stream) + payload
 
     def _receive(self) -> None:
-        if self._out:
-            self._socket.sendall(self._out)
-            self._out.clear()
+        self.flush()
         if not (received := self._socket.recv(1 << 18)):
             raise RuntimeError("the server closed the connection")
         self._in += received
