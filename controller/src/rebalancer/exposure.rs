@@ -14,6 +14,10 @@ use crate::partitioner::Partitioner;
 const LIFE: Duration = Duration::from_secs(600);
 /// A region with a smaller share of a shard's accesses does not count as a user.
 const SHARE_MIN: f64 = 0.01;
+/// In a collection, travelers make a few remote accesses before they are moved, and passive ones move nobody. Neither
+/// is a reason to slow every user's writes, so a region needs this share and this many accesses there.
+const COLLECTION_SHARE_MIN: f64 = 0.2;
+const COLLECTION_ACCESSES_MIN: f64 = 100.0;
 /// Below this, a region's accesses are forgotten.
 const ACCESSES_MIN: f64 = 0.1;
 /// The status goes to every host with each poll.
@@ -55,7 +59,11 @@ impl Users {
         let mut found = Vec::from_iter(self.0.iter().filter_map(|((id, _), counts)| {
             let shard = state.shard(*id)?;
             let (region, total) = (needed_region(state, shard)?, counts.values().sum::<f64>());
-            let users = counts.iter().filter(|(_, count)| **count >= total * SHARE_MIN);
+            let least = match state.collections().covers(&shard.range) {
+                true => least_in_collection(total),
+                false => total * SHARE_MIN,
+            };
+            let users = counts.iter().filter(|(_, count)| **count >= least);
             let users = Vec::from_iter(users.map(|(region, _)| region.0.clone()));
             let harmed = total - counts.get(region).copied().unwrap_or(0.0);
             (users.len() > 1).then_some((harmed as u64, shard, region, users))
@@ -71,6 +79,11 @@ impl Users {
         });
         (listed.collect(), count)
     }
+}
+
+/// The accesses that make a region a user of a collection's shard which has `total`.
+fn least_in_collection(total: f64) -> f64 {
+    (total * COLLECTION_SHARE_MIN).max(COLLECTION_ACCESSES_MIN)
 }
 
 /// The region without which a shard under `zone` has no quorum.

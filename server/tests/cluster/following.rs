@@ -177,6 +177,11 @@ async fn logins_outlast_a_region_once_the_advised_prefix_has_its_own_goal() {
         .put("name", "Ann")
         .await
         .unwrap();
+    // These move nobody, and must not get the collection listed.
+    let visited = near.entity("users", "ann").unwrap();
+    for _ in 0..3 {
+        visited.put("greeting", "hello").await.unwrap();
+    }
     let at_risk = || admin(&cluster, &["status"])["balancer"]["account"]["at_risk"].take();
     let remedy = "godwit admin rules prefix email/ --survive region";
     eventually(
