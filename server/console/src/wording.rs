@@ -175,7 +175,7 @@ pub(crate) fn with_names_in_words(text: &str) -> String {
 }
 
 /// Why a migration was proposed, without internal names. Its reason has the form `POLICY[ (FORECASTER)]: TEXT`.
-pub(crate) fn migration_cause(migration: &MigrationStatus) -> String {
+pub fn migration_cause(migration: &MigrationStatus) -> String {
     let reason = migration_reason(migration);
     let (head, text) = reason.split_once(": ").unwrap_or((&reason, ""));
     let text = text.trim_start_matches("; ");

@@ -12,7 +12,11 @@ pub(super) fn plain(text: &str) -> String {
 }
 
 pub(super) fn migration_reason(migration: &MigrationStatus) -> String {
-    let reason = escaped(wording::migration_reason(migration).as_bytes());
+    let reason = match migration.origin.as_str() {
+        "model" => wording::migration_cause(migration),
+        _ => wording::migration_reason(migration),
+    };
+    let reason = escaped(reason.as_bytes());
     match progress(migration) {
         Some(progress) => format!("{progress}; {reason}"),
         None => reason,
@@ -40,4 +44,22 @@ fn copy_progress(copy: &CopyProgress) -> String {
 
 pub(super) fn event_detail(event: &HistoryEvent) -> String {
     escaped(wording::event_detail(event).as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forecast_is_named_in_words() {
+        let migration = MigrationStatus {
+            origin: "model".into(),
+            reason: "burn-model (ewma-0.02): near".into(),
+            ..MigrationStatus::default()
+        };
+        assert_eq!(
+            migration_reason(&migration),
+            "forecast from a moving average: near"
+        );
+    }
 }
