@@ -19,6 +19,7 @@ use crate::events::Happening;
 use crate::generate::Chance;
 use crate::placement_change::region_of;
 use crate::record::Recorder;
+use crate::swarm::Part;
 
 /// Faults in force at one time.
 const ACTIVE_MAX: usize = 2;
@@ -51,6 +52,8 @@ pub(super) struct Weather {
     classes: Vec<FaultClass>,
     pause: Duration,
     latency_max: Duration,
+    /// Whether some values must stay out of a region, so that no fault may carry a log there.
+    has_confinement: bool,
     next: Duration,
     active: Vec<Active>,
     /// How often each class struck.
@@ -149,6 +152,7 @@ impl Weather {
             classes: plan.faults.iter().copied().filter(driven).collect(),
             pause: plan.fault_pause,
             latency_max: plan.latency_max,
+            has_confinement: plan.parts.has(Part::Confinement),
             next: start + plan.calm_for,
             active: Vec::new(),
             tally: BTreeMap::new(),
@@ -428,7 +432,10 @@ impl Weather {
         let host = &world.hosts[victim];
         LogCopy::of_bound(&host.disk)?;
         if class == FaultClass::ForeignLog {
-            return LogCopy::of_bound(&world.hosts[(victim + 1) % world.hosts.len()].disk);
+            let mut others = (1..world.hosts.len()).map(|step| (victim + step) % world.hosts.len());
+            let owner =
+                others.find(|other| !self.has_confinement || region_of(*other) == region_of(victim))?;
+            return LogCopy::of_bound(&world.hosts[owner].disk);
         }
         let outdated = self.ageing.take_if(|it| it.host == victim && it.is_outdated());
         if outdated.is_none() {

@@ -188,6 +188,7 @@ fn scripted_swarm_schedules_hold() {
         "deleted-values-are-erased",
         "confined-keys-stay",
         "wrong-logs-are-refused",
+        "foreign-logs-stay-in-their-region",
         "lost-hosts-are-kept",
         "a-restore-is-interrupted",
         "a-greedy-tenant-is-sliced",
