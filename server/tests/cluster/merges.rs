@@ -1,7 +1,11 @@
 //! Merges: reads, writes, scans, watches and leases go on over them, and they end whoever dies.
 
 use client::KeyRange;
-use client::proto::MoveHomeRequest;
+use client::proto::{MoveHomeRequest, Replica};
+use godwit_control::proto::ProposeRequest;
+use godwit_control::proto::control_client::ControlClient;
+use placement::{Command, HostId, ReplicaId, Response};
+use tonic::transport::Endpoint;
 
 use super::harness::{Cluster, check_all, eventually, godwit, keys, write_all};
 use super::reshaping::{Change, dies_at, everything_goes_on_during, merge, move_replica, ranges, split};
@@ -114,6 +118,48 @@ async fn shards_on_different_hosts_are_not_merged() {
 /// It has the entry that absorbs, so nobody sends it the state behind it, and the others have given up what it absorbs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_was_given_up_in_the_middle_of_a_merge_ends_it_when_it_is_back() {
+    returns_to_a_merge(Tombstone::Owed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_returns_just_as_a_merge_ends_drops_the_absorbed_replica() {
+    returns_to_a_merge(Tombstone::Unrecorded).await;
+}
+
+/// What the placement group knows of an absorbed replica on a host that the merge has left behind.
+#[derive(PartialEq)]
+enum Tombstone {
+    Owed,
+    /// The host was dead when the controller ended the merge, and up again when that was applied.
+    Unrecorded,
+}
+
+async fn forget_tombstone(cluster: &Cluster, replica: &Replica) {
+    let command = Command::AckTombstone {
+        host: HostId(replica.host_id),
+        replica: ReplicaId(replica.replica_id),
+        now_ms: 0,
+    };
+    let request = ProposeRequest {
+        cluster_id: cluster.admin().status().await.unwrap().cluster_id,
+        command: placement::encode(&command).unwrap().into(),
+    };
+    eventually("the placement group forgets the replica", || async {
+        for host in &cluster.hosts {
+            let endpoint = Endpoint::from_shared(format!("http://{}", host.address)).unwrap();
+            let mut control = ControlClient::new(endpoint.connect_lazy());
+            if let Ok(reply) = control.propose(request.clone()).await
+                && let Ok(Response::Accepted(_)) = serde_json::from_slice(&reply.get_ref().response)
+            {
+                return Ok(());
+            }
+        }
+        Err("no host has accepted it".to_owned())
+    })
+    .await;
+}
+
+async fn returns_to_a_merge(tombstone: Tombstone) {
     let mut cluster = Cluster::start_with(3, 1, &["balancer.dead_after_ms=1000"]).await;
     let client = cluster.client().await;
     let whole = cluster.shards().await.remove(0);
@@ -125,8 +171,13 @@ async fn a_host_that_was_given_up_in_the_middle_of_a_merge_ends_it_when_it_is_ba
     cluster.hosts[dying].start("shard.absorb.before_copy");
     cluster.wait_until_settled(2).await;
     let acknowledged = write_all(&client, &keys(60), "apart").await;
+    let upper = cluster.shards().await.remove(1);
     assert_eq!(merge(&cluster, whole.shard_id).await, "");
     assert!(!cluster.hosts[dying].runs());
+    if tombstone == Tombstone::Unrecorded {
+        let absorbed = upper.replicas.iter().find(|it| it.host_id == host_id);
+        forget_tombstone(&cluster, absorbed.unwrap()).await;
+    }
 
     cluster.hosts[dying].start("");
     let folder = cluster.hosts[dying].folder.join("data/replicas");

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use client::proto::ShardRoute;
 use godwit_control::proto::{Departures, EraReply, EraRequest, IdentifyReply};
 use placement::{Era, HostId, ReplicaId, Roster};
 use storage::seeded_bug;
@@ -14,7 +13,7 @@ use tonic::Status;
 
 use super::Membership;
 use super::discovery::PROBE_TIMEOUT;
-use crate::host::{HostFailure, ShardMap};
+use crate::host::{HostFailure, LocalShard, ShardMap};
 use crate::replicas::RecoverError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -117,25 +116,27 @@ impl Membership {
         }
     }
 
-    /// Replicas that a rebuilt placement group does not list run until it has adopted or superseded them.
-    pub(crate) async fn fence_unadopted(self) {
+    /// Stops the replicas that the map does not list, once the roster supersedes them.
+    ///
+    /// Those of an earlier era run until a rebuilt placement group has adopted or superseded them. A frozen one is left
+    /// over if its host was dead when the controller ended the merge, and up again when that was applied: the host then
+    /// gets neither an order nor a tombstone.
+    pub(crate) async fn fence_unlisted(self) {
         let mut judged_version = 0;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let (era, map) = (self.host.era(), self.host.map());
-            // A route lists no standbys, so those are judged once for each map.
-            let is_in_doubt = |group: &raft::Group| {
-                let lacks_host = |route: &ShardRoute| {
-                    map.version > judged_version && !route.hosts.contains(&self.host.id().0)
-                };
-                Era::of(group.replica()) < era && map.route(group.id()).is_none_or(lacks_host)
+            let is_in_doubt = |local: &LocalShard| {
+                let is_old = Era::of(local.group.replica()) < era;
+                match map.route(local.group.id()) {
+                    None => is_old || local.store.is_frozen(),
+                    // A route lists no standbys, so those are judged once for each map.
+                    Some(route) => {
+                        is_old && map.version > judged_version && !route.hosts.contains(&self.host.id().0)
+                    }
+                }
             };
-            if era > Era(0)
-                && self
-                    .host
-                    .locked_shards()
-                    .values()
-                    .any(|local| is_in_doubt(&local.group))
+            if !self.host.shards_where(is_in_doubt).is_empty()
                 && let Ok(reply) = self.describe_era(self.era_request()).await
                 && Era(reply.era) == era
             {

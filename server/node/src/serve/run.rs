@@ -374,7 +374,7 @@ async fn live(node: &Node, controller: ControllerSlot, past: Past) -> Result<(),
     host.spawn(node.alarms.clone().log_alarms());
     host.spawn(membership.clone().discover_members());
     host.spawn(membership.clone().watch_for_removal());
-    host.spawn(membership.clone().fence_unadopted());
+    host.spawn(membership.clone().fence_unlisted());
     host.spawn(once_served(host, mover::move_entities(host.clone())));
     host.spawn(controlling::run(
         host.clone(),
