@@ -292,6 +292,7 @@ async fn attend(
         let (tormented, automatic, ..) =
             tokio::join!(tormenting, run_tenants(cluster, &healed), operating, trying);
         let recovery = recover(options, cluster, recorder).await;
+        Box::pin(operator.reopen_drained()).await;
         tokio::time::sleep(CALM).await;
         stop.cancel();
         (tormented, recovery, automatic)

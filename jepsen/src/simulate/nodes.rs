@@ -233,6 +233,7 @@ async fn run_swarm_operator(plan: Plan, machines: SimMachines) -> turmoil::Resul
             () = line.reached(Stage::Healed) => {}
             _ = futures_util::future::join(operator.interfere(&machines), operator.decommission_one()) => {}
         }
+        operator.reopen_drained().await;
         line.reached(Stage::Concluding).await;
         operator.damaged.set(line.told().damaged);
         operator.conclude(&machines, disaster).await;

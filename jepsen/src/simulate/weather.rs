@@ -19,7 +19,7 @@ use crate::events::Happening;
 use crate::generate::Chance;
 use crate::placement_change::region_of;
 use crate::record::Recorder;
-use crate::swarm::Part;
+use crate::swarm::Parts;
 
 /// Faults in force at one time.
 const ACTIVE_MAX: usize = 2;
@@ -52,8 +52,7 @@ pub(super) struct Weather {
     classes: Vec<FaultClass>,
     pause: Duration,
     latency_max: Duration,
-    /// Whether some values must stay out of a region, so that no fault may carry a log there.
-    has_confinement: bool,
+    parts: Parts,
     next: Duration,
     active: Vec<Active>,
     /// How often each class struck.
@@ -152,7 +151,7 @@ impl Weather {
             classes: plan.faults.iter().copied().filter(driven).collect(),
             pause: plan.fault_pause,
             latency_max: plan.latency_max,
-            has_confinement: plan.parts.has(Part::Confinement),
+            parts: plan.parts.clone(),
             next: start + plan.calm_for,
             active: Vec::new(),
             tally: BTreeMap::new(),
@@ -429,13 +428,14 @@ impl Weather {
         if self.is_down(victim) || self.spoilt == Some(victim) {
             return None;
         }
+        // The fault itself would bring confined values there.
+        if !self.parts.may_hold_any_key(victim) {
+            return None;
+        }
         let host = &world.hosts[victim];
         LogCopy::of_bound(&host.disk)?;
         if class == FaultClass::ForeignLog {
-            let mut others = (1..world.hosts.len()).map(|step| (victim + step) % world.hosts.len());
-            let owner =
-                others.find(|other| !self.has_confinement || region_of(*other) == region_of(victim))?;
-            return LogCopy::of_bound(&world.hosts[owner].disk);
+            return LogCopy::of_bound(&world.hosts[(victim + 1) % world.hosts.len()].disk);
         }
         let outdated = self.ageing.take_if(|it| it.host == victim && it.is_outdated());
         if outdated.is_none() {

@@ -23,7 +23,7 @@ use super::applications::INFIX;
 use super::applications::entities::COLLECTION;
 use super::marks::{Mark, marks_on};
 use super::operator::retry;
-use super::{KEYSPACE_PREFIX, Machines, Operator, Part};
+use super::{KEYSPACE_PREFIX, Machines, Operator, Part, Parts};
 use crate::placement_change::region_of;
 
 /// The region, by its number, that confined values must stay out of.
@@ -95,6 +95,12 @@ impl Ledger {
     }
 }
 
+impl Parts {
+    pub(crate) fn may_hold_any_key(&self, machine: usize) -> bool {
+        !self.has(Part::Confinement) || machine % REGIONS != ABROAD
+    }
+}
+
 impl Operator {
     /// Runs `work`, and searches the disks abroad meanwhile and at its end.
     pub(crate) async fn searching_abroad(&self, machines: &impl Machines, work: impl Future<Output = ()>) {
@@ -137,10 +143,6 @@ impl Operator {
             self.settle().await?;
         }
         Ok(())
-    }
-
-    pub(super) fn may_hold_any_key(&self, machine: usize) -> bool {
-        !self.parts.has(Part::Confinement) || machine % REGIONS != ABROAD
     }
 
     fn targets(&self) -> impl Iterator<Item = Target> {

@@ -112,7 +112,7 @@ impl<M: Machines> Drill<'_, M> {
         let able = victims
             .survivors
             .iter()
-            .filter(|it| operator.may_hold_any_key(**it));
+            .filter(|it| operator.parts.may_hold_any_key(**it));
         let decommissions = disaster.decommissions && able.count() >= operator.parts.voters();
         if decommissions {
             retry(async || decommission(&admin, &victims.ids).await).await?;

@@ -77,7 +77,7 @@ impl Operator {
         futures_util::future::join(others, Box::pin(self.keep_confining(machines))).await;
     }
 
-    /// Drains one host after another for some seconds, until it is dropped. `settle` reopens the last one.
+    /// Drains one host after another for some seconds, until it is dropped. Faults can leave several draining.
     async fn keep_draining(&self) {
         while self.parts.has(Part::Drain) {
             sleep(Duration::from_millis(1_000 + self.below(4_000))).await;
@@ -88,6 +88,21 @@ impl Operator {
                 sleep(Duration::from_millis(1_000 + self.below(6_000))).await;
                 drop(set_admission(&self.admin, host, "open").await);
             }
+        }
+    }
+
+    /// Ends the drains after the faults. Repairs could otherwise lack a host, and the merges that workloads await with them.
+    pub(crate) async fn reopen_drained(&self) {
+        let reopen = async || {
+            let hosts = self.admin.hosts().await?.hosts;
+            for host in hosts.iter().filter(|host| host.admission == "draining") {
+                set_admission(&self.admin, host.host_id, "open").await?;
+            }
+            Ok(())
+        };
+        if self.parts.has(Part::Drain) {
+            // `settle` reports a failure that lasts.
+            drop(retry(reopen).await);
         }
     }
 

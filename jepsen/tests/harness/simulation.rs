@@ -188,7 +188,7 @@ fn scripted_swarm_schedules_hold() {
         "deleted-values-are-erased",
         "confined-keys-stay",
         "wrong-logs-are-refused",
-        "foreign-logs-stay-in-their-region",
+        "wrong-logs-spare-hosts-abroad",
         "lost-hosts-are-kept",
         "a-restore-is-interrupted",
         "a-greedy-tenant-is-sliced",

@@ -184,6 +184,8 @@ impl<'a> Run<'a> {
     pub(super) async fn settle(&self, subject: &str, mut attempt: impl AsyncFnMut() -> anyhow::Result<()>) {
         let end = Instant::now() + SETTLING_MAX;
         while let Err(error) = attempt().await {
+            // A schedule that runs out of time while its parts settle gets none of their reports.
+            tracing::info!(part = %self.part, subject, "not settled yet: {error:#}");
             if Instant::now() >= end {
                 return self.report(subject, Err(anyhow!("{SETTLING_MAX:?} after the end, {error:#}")));
             }
