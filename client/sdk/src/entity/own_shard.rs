@@ -10,6 +10,7 @@ use tonic::Code;
 use super::Entity;
 use super::layout::Locator;
 use crate::error::{End, Failure};
+use crate::grpc::is_unknown_call;
 use crate::proto::ReserveShardRequest;
 use crate::proto::kv_client::KvClient;
 use crate::retry::Backoff;
@@ -55,7 +56,7 @@ impl Entity {
                         return Err(Failure::refused(Refusal::TooLarge, reply.into_inner().refused));
                     }
                     Ok(Err(status)) => match status.code() {
-                        Code::Unimplemented => {
+                        _ if is_unknown_call(&status) => {
                             return Err(Failure::refused(Refusal::TooLarge, "finish the upgrade"));
                         }
                         Code::PermissionDenied | Code::Unauthenticated => {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use client::grpc::is_unknown_call;
 use client::proto::{ConfinementReply, SetPrefixRuleRequest};
 use futures_util::future::join_all;
 use godwit_control::proto::{PurgeSplitsOrder, RangeVersion};
 use placement::{Command, Confinement, HostId, PrefixRule, Region, RulesChange, Scope, ShardId};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::rpc::AdminService;
 
@@ -78,10 +79,7 @@ impl AdminService {
                     .iter()
                     .map(|(host, shards)| self.purge_splits(*host, shards));
                 for ((host, shards), left) in purges.iter().zip(join_all(Vec::from_iter(orders)).await) {
-                    if left
-                        .as_ref()
-                        .is_err_and(|status| status.code() == Code::Unimplemented)
-                    {
+                    if left.as_ref().is_err_and(is_unknown_call) {
                         reply.unmeetable = format!("host {} runs an earlier release; upgrade it", host.0);
                     }
                     let left = left.unwrap_or(shards.len() as u64);
