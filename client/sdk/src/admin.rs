@@ -656,7 +656,10 @@ fn failure_of(endpoint: &str, effect: Effect, status: &Status) -> AdminError {
     match status.code() {
         _ if status.source().is_some() => lost(effect, cause),
         Code::Unavailable => AdminError::Unreachable { cause },
-        _ if crate::grpc::is_unknown_call(status) => AdminError::Incompatible { message: cause },
+        // A host that checks rights also marks such a call as denied, and words it so.
+        Code::Unimplemented => AdminError::Incompatible {
+            message: cause.replace("permission denied: ", ""),
+        },
         _ if status.metadata().contains_key(AdminClient::DENIED_METADATA) => AdminError::PermissionDenied {
             message: status.message().to_owned(),
         },
@@ -679,16 +682,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_a_secure_host_of_release_0_5_lacks_is_incompatible() {
-        let failure = |message: &str| {
-            let mut status = Status::permission_denied(format!("permission denied: {message}"));
+    fn a_call_that_a_secure_host_lacks_is_incompatible() {
+        let failure = |code, message: &str| {
+            let mut status = Status::new(code, format!("permission denied: {message}"));
             let marker = "1".parse().unwrap();
             status.metadata_mut().insert(AdminClient::DENIED_METADATA, marker);
             failure_of("a:7420", Effect::Changes, &status)
         };
-        let unknown = failure("the request is malformed, or unknown to this host");
+        let unknown = failure(Code::Unimplemented, "unknown to this host");
         assert!(matches!(unknown, AdminError::Incompatible { .. }), "{unknown:?}");
-        let denied = failure("this needs the role admin");
+        assert!(!unknown.to_string().contains("denied"), "{unknown}");
+        let denied = failure(Code::PermissionDenied, "this needs the role admin");
         assert!(
             matches!(denied, AdminError::PermissionDenied { .. }),
             "{denied:?}"

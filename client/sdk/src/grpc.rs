@@ -6,7 +6,6 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use prost::Message;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Code, Status};
 pub use wire::stall_timeout;
 
 use crate::proto::{ScanResult, TransactionResult, action_result, reply};
@@ -33,14 +32,6 @@ pub const PAGE_BYTES_MAX: usize = 3 << 20;
 /// The tag and length of a nested message, at most.
 const FRAMING_BYTES: usize = 6;
 const UPLOAD_BYTES_PER_S_MIN: usize = 16 << 10;
-
-/// Whether a host lacks the call, as one of an earlier release can. Where release 0.5 checks rights, it denies such a call.
-pub fn is_unknown_call(status: &Status) -> bool {
-    match status.code() {
-        Code::PermissionDenied => status.message().ends_with("unknown to this host"),
-        code => code == Code::Unimplemented,
-    }
-}
 
 /// How much longer to wait for the reply to a request of this size, in whole seconds. A sender cannot see the progress of
 /// an upload, and its keepalive pings queue behind it.

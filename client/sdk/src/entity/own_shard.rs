@@ -10,7 +10,6 @@ use tonic::Code;
 use super::Entity;
 use super::layout::Locator;
 use crate::error::{End, Failure};
-use crate::grpc::is_unknown_call;
 use crate::proto::ReserveShardRequest;
 use crate::proto::kv_client::KvClient;
 use crate::retry::Backoff;
@@ -56,7 +55,7 @@ impl Entity {
                         return Err(Failure::refused(Refusal::TooLarge, reply.into_inner().refused));
                     }
                     Ok(Err(status)) => match status.code() {
-                        _ if is_unknown_call(&status) => {
+                        Code::Unimplemented => {
                             return Err(Failure::refused(Refusal::TooLarge, "finish the upgrade"));
                         }
                         Code::PermissionDenied | Code::Unauthenticated => {

@@ -5,12 +5,11 @@
 
 use std::time::Duration;
 
-use client::grpc::is_unknown_call;
 use client::proto::{EraseReply, ErasureState, HostErasure};
 use futures_util::future::join_all;
 use godwit_control::proto::{EraseOrder, EraseProgress};
 use placement::{HostId, HostState, Keyspace, Placement};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::rpc::AdminService;
 use crate::host::Host;
@@ -92,7 +91,7 @@ async fn ask(host: &Host, member: &Member, id: u64, is_stale: bool) -> HostErasu
         Ok(progress) if !progress.failure.is_empty() => (Failed, progress.failure),
         Ok(_) if !member.copies.is_empty() => (Failed, unfinished(&member.copies)),
         Ok(_) => (Done, String::new()),
-        Err(status) if is_unknown_call(&status) => (Failed, outdated.to_owned()),
+        Err(status) if status.code() == Code::Unimplemented => (Failed, outdated.to_owned()),
         Err(status) => (Unreached, status.message().to_owned()),
     };
     HostErasure {

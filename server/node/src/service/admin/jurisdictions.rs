@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use client::grpc::is_unknown_call;
 use client::proto::{ConfinementReply, SetPrefixRuleRequest};
 use futures_util::future::join_all;
 use godwit_control::proto::{PurgeSplitsOrder, RangeVersion};
 use placement::{Command, Confinement, HostId, PrefixRule, Region, RulesChange, Scope, ShardId};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::rpc::AdminService;
 
@@ -79,7 +78,10 @@ impl AdminService {
                     .iter()
                     .map(|(host, shards)| self.purge_splits(*host, shards));
                 for ((host, shards), left) in purges.iter().zip(join_all(Vec::from_iter(orders)).await) {
-                    if left.as_ref().is_err_and(is_unknown_call) {
+                    if left
+                        .as_ref()
+                        .is_err_and(|status| status.code() == Code::Unimplemented)
+                    {
                         reply.unmeetable = format!("host {} runs an earlier release; upgrade it", host.0);
                     }
                     let left = left.unwrap_or(shards.len() as u64);
