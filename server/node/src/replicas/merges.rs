@@ -1,10 +1,12 @@
 //! What merges ask of a host: a replica that absorbs another finds it here, and one that was absorbed goes only once the
 //! other can do without it.
 
-use placement::{ReplicaId, ShardId};
+use placement::{Era, ReplicaId, ShardId};
 use raft::{Group, MachineFault, Urgency};
 
 use super::{ReplicaError, Replicas};
+use crate::host::LocalShard;
+use crate::sync;
 
 /// The replica that has absorbed another one.
 #[derive(Clone, Copy, Debug)]
@@ -48,11 +50,23 @@ impl Replicas {
         leave_merge_behind(&local.group).await
     }
 
-    /// Lets the replicas here do without a frozen one whose range began at `start`, after a merge that has ended. Which of them
-    /// absorbs it is not known any more: one whose range ends there, or reaches over it. Once that has applied all that is
-    /// committed, it is past the merge.
-    pub(super) async fn outlive_merged(&self, start: &[u8]) -> Result<(), ReplicaError> {
-        for local in self.host.shards() {
+    /// Lets the replicas here do without the frozen `source`, after a merge that has ended. Which of them absorbs it is not
+    /// known any more: one whose range ends at its start, or reaches over it. Once that has applied all that is committed, it
+    /// is past the merge.
+    pub(super) async fn outlive_merged(&self, source: &LocalShard) -> Result<(), ReplicaError> {
+        let (start, replica) = (source.store.range().start, source.group.replica());
+        let open = {
+            let _changing = self.shared.changing.lock().await;
+            // A forced recovery closes a replica and then replays its log, which may hold the merge.
+            let fenced = sync::lock(&self.shared.orders).fenced.clone();
+            if let Some((closed, _)) = fenced.into_iter().find(|(_, by)| !by.is_superseded()) {
+                return Err(ReplicaError::InUse(ReplicaId(closed)));
+            }
+            self.host.shards()
+        };
+        // Without its absorber, a lone member has the only copy of its rows. Those of an earlier era are only fenced.
+        let mut is_only_copy = source.group.status().hosts.len() == 1 && Era::of(replica) == self.host.era();
+        for local in open {
             let range = local.store.range();
             if !local.store.limits().is_keyspace()
                 && range.start < start
@@ -61,9 +75,13 @@ impl Replicas {
                 let caught_up = local.group.read_index_here().await;
                 caught_up.map_err(|_| ReplicaError::InUse(local.group.replica()))?;
                 leave_merge_behind(&local.group).await?;
+                is_only_copy = false;
             }
         }
-        Ok(())
+        match is_only_copy {
+            true => Err(ReplicaError::InUse(replica)),
+            false => Ok(()),
+        }
     }
 }
 

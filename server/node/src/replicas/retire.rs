@@ -51,7 +51,7 @@ impl Replicas {
         for local in self.host.shards_where(|local| local.store.is_frozen()) {
             let replica = local.group.replica();
             if let Some(fence) = fence_of_unlisted(roster, replica, &local.store)
-                && self.outlive_merged(&local.store.range().start).await.is_ok()
+                && self.outlive_merged(&local).await.is_ok()
             {
                 let _changing = self.shared.changing.lock().await;
                 self.retire(replica, fence).await?;

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use placement::{Command, Era, Tombstone};
 
 use super::Replicas;
+use crate::host::LocalShard;
 
 /// Pause before it is asked again whether a frozen replica is still needed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ impl Replicas {
         for tombstone in owed {
             // Only an open replica shows whether it is frozen.
             self.wait_until_opened().await;
-            match self.frozen_start(&tombstone) {
+            match self.frozen(&tombstone) {
                 Some(_) => self.host.spawn(self.clone().pay_once_absorbed(tombstone)),
                 None => self.pay(tombstone).await,
             }
@@ -27,8 +27,8 @@ impl Replicas {
     }
 
     async fn pay_once_absorbed(self, tombstone: Tombstone) {
-        while let Some(start) = self.frozen_start(&tombstone)
-            && let Err(error) = self.outlive_merged(&start).await
+        while let Some(source) = self.frozen(&tombstone)
+            && let Err(error) = self.outlive_merged(&source).await
         {
             tracing::info!(shard = %tombstone.shard, %error, "an absorbed replica is kept for now");
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -36,11 +36,11 @@ impl Replicas {
         self.pay(tombstone).await;
     }
 
-    /// The first key of the replica, if it is here and frozen.
-    fn frozen_start(&self, tombstone: &Tombstone) -> Option<Bytes> {
+    /// The replica, if it is here and frozen.
+    fn frozen(&self, tombstone: &Tombstone) -> Option<LocalShard> {
         let local = self.host.shard(tombstone.shard)?;
         let is_frozen = local.group.replica() == tombstone.replica && local.store.is_frozen();
-        is_frozen.then(|| local.store.range().start)
+        is_frozen.then_some(local)
     }
 
     async fn pay(&self, Tombstone { shard, replica }: Tombstone) {
