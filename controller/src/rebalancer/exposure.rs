@@ -15,7 +15,7 @@ const LIFE: Duration = Duration::from_secs(600);
 /// A region with a smaller share of a shard's accesses does not count as a user.
 const SHARE_MIN: f64 = 0.01;
 /// In a collection, travelers make a few remote accesses before they are moved, and passive ones move nobody. Neither
-/// is a reason to slow every user's writes, so a region needs this share and this many accesses there.
+/// is a reason to slow every user's writes, so the other regions together need this share and this many accesses.
 const COLLECTION_SHARE_MIN: f64 = 0.2;
 const COLLECTION_ACCESSES_MIN: f64 = 100.0;
 /// Below this, a region's accesses are forgotten.
@@ -59,14 +59,11 @@ impl Users {
         let mut found = Vec::from_iter(self.0.iter().filter_map(|((id, _), counts)| {
             let shard = state.shard(*id)?;
             let (region, total) = (needed_region(state, shard)?, counts.values().sum::<f64>());
-            let least = match state.collections().covers(&shard.range) {
-                true => least_in_collection(total),
-                false => total * SHARE_MIN,
-            };
-            let users = counts.iter().filter(|(_, count)| **count >= least);
+            let users = counts.iter().filter(|(_, count)| **count >= total * SHARE_MIN);
             let users = Vec::from_iter(users.map(|(region, _)| region.0.clone()));
             let harmed = total - counts.get(region).copied().unwrap_or(0.0);
-            (users.len() > 1).then_some((harmed as u64, shard, region, users))
+            let is_shared = !state.collections().covers(&shard.range) || is_collection_shared(harmed, total);
+            (users.len() > 1 && is_shared).then_some((harmed as u64, shard, region, users))
         }));
         found.sort_by_key(|(harmed, ..)| Reverse(*harmed));
         let count = found.len() as u64;
@@ -81,9 +78,9 @@ impl Users {
     }
 }
 
-/// The accesses that make a region a user of a collection's shard which has `total`.
-fn least_in_collection(total: f64) -> f64 {
-    (total * COLLECTION_SHARE_MIN).max(COLLECTION_ACCESSES_MIN)
+/// For a collection's shard that gets `remote` of its `total` accesses from other regions.
+fn is_collection_shared(remote: f64, total: f64) -> bool {
+    remote >= (total * COLLECTION_SHARE_MIN).max(COLLECTION_ACCESSES_MIN)
 }
 
 /// The region without which a shard under `zone` has no quorum.
@@ -177,6 +174,20 @@ fn prefixes(key: &[u8]) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn travelers_do_not_make_a_collection_shared() {
+        let cases = [
+            (5.0, 10.0),
+            (2_000.0, 100_000.0),
+            (300.0, 1_000.0),
+            (850.0, 1_000.0),
+        ];
+        assert_eq!(
+            cases.map(|(remote, total)| is_collection_shared(remote, total)),
+            [false, false, true, true]
+        );
+    }
 
     #[test]
     fn the_advised_prefix_covers_the_whole_shard() {
