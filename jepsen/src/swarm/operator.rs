@@ -95,10 +95,11 @@ impl Operator {
     pub(crate) async fn reopen_drained(&self) {
         let reopen = async || {
             let hosts = self.admin.hosts().await?.hosts;
+            let mut outcome = Ok(());
             for host in hosts.iter().filter(|host| host.admission == "draining") {
-                set_admission(&self.admin, host.host_id, "open").await?;
+                outcome = outcome.and(set_admission(&self.admin, host.host_id, "open").await);
             }
-            Ok(())
+            outcome
         };
         if self.parts.has(Part::Drain) {
             // `settle` reports a failure that lasts.
