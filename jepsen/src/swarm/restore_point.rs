@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use client::KeyValue;
+use client::entity::layout::{self, KeyKind};
 use godwit_backup::Unavailable;
 
 use super::{KEYSPACE_PREFIX, is_unrecorded};
@@ -40,7 +41,9 @@ pub(super) fn violations(
             && (key.starts_with(KEYSPACE_PREFIX) || !unavailable.undecided.contains(key.as_bytes()))
     };
     let mut state = State::from_iter(pairs.iter().map(|pair| (text(&pair.key), text(&pair.value))));
-    if let Some(key) = state.keys().find(|key| is_lacking(key)) {
+    // A restore makes the directory entries of the entities that it has.
+    let is_locator = |key: &str| layout::parse(key.as_bytes()).is_some_and(|it| it.kind == KeyKind::Locator);
+    if let Some(key) = state.keys().find(|key| is_lacking(key) && !is_locator(key)) {
         return vec![format!("it has the key {key:?}, which it says it lacks")];
     }
     let bank = |key: &str| {
@@ -168,6 +171,16 @@ mod tests {
         };
         let allows = |state: &[(&str, &str)]| allows_without(&unavailable, &history, state, 30..=40);
         assert!(allows(&[(A, "1")]) && !allows(&[]) && !allows(&[(A, "1"), (B, "1")]));
+    }
+
+    #[test]
+    fn a_restore_may_make_the_directory_entries_that_a_point_lacks_but_no_entity() {
+        let unavailable = Unavailable {
+            ranges: [client::KeyRange::prefix("users/")].into_iter().collect(),
+            ..Unavailable::default()
+        };
+        let allows = |key| allows_without(&unavailable, &[], &[(key, "")], 30..=40);
+        assert!(allows("users/where/ann") && !allows("users/at/000/ann"));
     }
 
     #[test]
