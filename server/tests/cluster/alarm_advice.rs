@@ -226,8 +226,16 @@ async fn replacing_a_host_that_is_stuck_in_a_merge_ends_the_merge() {
         (hosts.len() == 4).then_some(()).ok_or(format!("{hosts:?}"))
     })
     .await;
-    wait_for_alarm(&cluster, "HOSTDOWN").await;
     let stuck = &cluster.hosts[2].address;
+    // HOSTDOWN may still be the second host's. Only a host that is down is given up by its decommission.
+    eventually("the stuck host is down", || async {
+        let hosts = cluster.admin_of(&[0, 1]).hosts().await;
+        let hosts = hosts.map_err(|e| e.to_string())?.hosts;
+        let is_down = hosts.iter().any(|it| it.address == *stuck && it.state == "down");
+        is_down.then_some(()).ok_or(format!("{hosts:?}"))
+    })
+    .await;
+    wait_for_alarm(&cluster, "HOSTDOWN").await;
     admin(&cluster, &["decommission", stuck, "--wait", "--timeout", "90"]);
     wait_for_no_alarms(&cluster.hosts[0].address).await;
     assert_eq!(cluster.shards().await.len(), 1);

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::support::Site;
+use crate::folds::metric;
 use crate::harness::{contents, until};
 
 const ANCHOR: &str = "replicas/wal.anchor";
@@ -40,6 +41,7 @@ impl Site {
         site.0.hosts[0]
             .settings
             .push("checkpoint.interval_ms=200".to_owned());
+        let monitor = site.0.hosts[0].monitor();
         site.restart(&[0]);
         site.write(0, "second").await;
         site.until_ok(0, "admin pause balance --reason second").await;
@@ -47,11 +49,11 @@ impl Site {
             let file = std::fs::read(&site.files(0, prefix)[0]).unwrap();
             file.windows(6).any(|bytes| bytes == b"second")
         };
+        // A shard's rows reach its file before their checkpoint is committed.
         until("both groups have a checkpoint", || {
-            is_saved("s0-") && is_saved("s1-")
+            is_saved("s0-") && is_saved("s1-") && metric(&monitor, "godwit_storage_dirty_bytes") == 0.0
         })
         .await;
-        // A shard's rows reach its file before their checkpoint is committed.
         site.0.hosts[0].signal("TERM");
         site.0.hosts[0].wait_for_end();
         (site, older)
