@@ -177,11 +177,6 @@ async fn logins_outlast_a_region_once_the_advised_prefix_has_its_own_goal() {
         .put("name", "Ann")
         .await
         .unwrap();
-    // These move nobody, and must not get the collection listed.
-    let visited = near.entity("users", "ann").unwrap();
-    for _ in 0..3 {
-        visited.put("greeting", "hello").await.unwrap();
-    }
     let at_risk = || admin(&cluster, &["status"])["balancer"]["account"]["at_risk"].take();
     let remedy = "godwit admin rules prefix email/ --survive region";
     eventually(
@@ -199,6 +194,14 @@ async fn logins_outlast_a_region_once_the_advised_prefix_has_its_own_goal() {
     .await;
     assert_eq!(at_risk()[0]["used_from"], serde_json::json!(["eu", "us"]));
     assert!(sh.run("g admin status").contains(remedy));
+
+    // A few accesses from another region must not get the collection listed.
+    for client in [&far, &near, &far, &near] {
+        let ann = client.entity("users", "ann").unwrap();
+        ann.put("greeting", "hello").await.unwrap();
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    assert!(!at_risk().to_string().contains("users/"), "{}", at_risk());
 
     sh.run(&remedy.replace("godwit", "g"));
     let lost = hosts_in(&cluster, "us").await;
