@@ -1,7 +1,7 @@
 //! What a run leaves behind: operations and events, on one clock.
 
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::events::{Event, Happening};
 use crate::history::Operation;
@@ -82,6 +82,13 @@ impl Recorder {
     pub fn event(&self, what: Happening) {
         let at_ns = self.now_ns();
         self.lock().events.push(Event { at_ns, what });
+    }
+
+    /// How long ago all faults ended, if they have.
+    pub fn since_heal(&self) -> Option<Duration> {
+        let recorded = self.lock();
+        let heal = recorded.events.iter().find(|it| it.what == Happening::Healed)?;
+        Some(Duration::from_nanos(self.now_ns().saturating_sub(heal.at_ns)))
     }
 
     /// Takes down what a watcher was told.

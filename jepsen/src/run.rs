@@ -468,11 +468,7 @@ fn default_mix(cluster: &Cluster) -> Vec<String> {
 
 async fn recover(options: &RunOptions, cluster: &Cluster, recorder: &Recorder) -> Recovery {
     let healed = cluster.heal().await;
-    let said = |recorder: &Recorder| {
-        let events = recorder.recorded().events;
-        events.iter().any(|event| event.what == Happening::Healed)
-    };
-    if !said(recorder) {
+    if recorder.since_heal().is_none() {
         recorder.event(Happening::Healed);
     }
     if let Err(e) = healed {

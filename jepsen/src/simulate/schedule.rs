@@ -141,6 +141,7 @@ pub(super) fn run(plan: &Plan) -> Ended {
     if course.form(plan.shards as usize + usize::from(plan.parts.has_keyspace())) {
         course.storm(plan, &mut weather);
         course.recover(if plan.is_brief() { WORK_ON / 2 } else { WORK_ON });
+        course.end_drains(plan);
         course.close();
     }
     course.end(plan, weather)
@@ -301,6 +302,16 @@ impl Course<'_> {
         let end = self.now() + work_on;
         while self.now() < end {
             self.step();
+        }
+    }
+
+    /// Repairs need the hosts that the operator has drained. Only scripts demand it, since under other faults a request
+    /// for a drain can arrive after the heal.
+    fn end_drains(&mut self, plan: &Plan) {
+        if plan.script.is_some() && plan.parts.has(Part::Drain) {
+            self.until("the operator's drains end", HOMES_MAX, |course| {
+                !survival::is_draining(&course.world)
+            });
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use placement::{Placement, ShardId, Survival, placement_group_target, repairs, unmet_rules};
+use placement::{Admission, Placement, ShardId, Survival, placement_group_target, repairs, unmet_rules};
 
 use super::world::{SimHost, World};
 
@@ -25,6 +25,16 @@ pub(super) fn is_at_rest(world: &World<'_>) -> bool {
     };
     let mut replicas = world.hosts.iter().filter_map(SimHost::replicas);
     newest(world, rests) == Some(true) && !replicas.any(|replicas| replicas.has_damaged_replica())
+}
+
+pub(super) fn is_draining(world: &World<'_>) -> bool {
+    let drains = |state: &Placement| {
+        state
+            .hosts()
+            .values()
+            .any(|host| host.admission == Admission::Draining)
+    };
+    newest(world, drains) == Some(true)
 }
 
 /// The strongest goal that the cluster claims to meet, and the groups that it holds for.

@@ -146,17 +146,14 @@ impl Operator {
     /// Does what the manual asks of an operator, and fails while hosts or replicas are on their way.
     async fn remaining_alarms(&self) -> anyhow::Result<Vec<Alarm>> {
         let hosts = self.admin.hosts().await?.hosts;
+        // A refusal shows below if it lasts.
+        drop(self.reopen(&hosts).await);
         for host in &hosts {
             let is_replaced = hosts
                 .iter()
                 .any(|other| other.address == host.address && other.host_id > host.host_id);
-            // A refusal can depend on another host, and shows below if it lasts.
-            match host.admission.as_str() {
-                "draining" => drop(set_admission(&self.admin, host.host_id, "open").await),
-                "open" if is_replaced => {
-                    drop(set_admission(&self.admin, host.host_id, "decommissioning").await)
-                }
-                _ => {}
+            if host.admission == "open" && is_replaced {
+                drop(set_admission(&self.admin, host.host_id, "decommissioning").await);
             }
         }
         lift_prefix_rules(&self.admin).await?;

@@ -93,18 +93,19 @@ impl Operator {
 
     /// Ends the drains after the faults. Repairs could otherwise lack a host, and the merges that workloads await with them.
     pub(crate) async fn reopen_drained(&self) {
-        let reopen = async || {
-            let hosts = self.admin.hosts().await?.hosts;
-            let mut outcome = Ok(());
-            for host in hosts.iter().filter(|host| host.admission == "draining") {
-                outcome = outcome.and(set_admission(&self.admin, host.host_id, "open").await);
-            }
-            outcome
-        };
         if self.parts.has(Part::Drain) {
             // `settle` reports a failure that lasts.
-            drop(retry(reopen).await);
+            drop(retry(async || self.reopen(&self.admin.hosts().await?.hosts).await).await);
         }
+    }
+
+    /// Tries every one of `hosts` that is draining, since a refusal can depend on another host.
+    pub(super) async fn reopen(&self, hosts: &[HostStatus]) -> anyhow::Result<()> {
+        let mut outcome = Ok(());
+        for host in hosts.iter().filter(|host| host.admission == "draining") {
+            outcome = outcome.and(set_admission(&self.admin, host.host_id, "open").await);
+        }
+        outcome
     }
 
     /// Decommissions one host. The caller replaces its machine once it has exited.

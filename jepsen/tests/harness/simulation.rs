@@ -184,6 +184,7 @@ fn scripted_swarm_schedules_hold() {
         "appends-keep-their-order",
         "entities-in-a-disaster",
         "entities-take-their-shards",
+        "drains-end-with-the-faults",
         "a-feed-outlasts-lost-regions",
         "deleted-values-are-erased",
         "confined-keys-stay",

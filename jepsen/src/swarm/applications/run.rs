@@ -23,6 +23,8 @@ pub(super) const SETTLING_MAX: Duration = Duration::from_secs(80);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Faults can fill a short run. A part that has shown nothing by its end gets this long in the healed cluster.
 const OVERTIME_MAX: Duration = Duration::from_secs(15);
+/// How long entities go on moving their shards in the healed cluster.
+const MIGRATING_AFTER_HEAL: Duration = Duration::from_secs(2);
 const VIOLATIONS_MAX: usize = 10;
 
 pub(in crate::swarm) struct Run<'a> {
@@ -134,6 +136,15 @@ impl<'a> Run<'a> {
         !self.load.stop.is_cancelled()
             || self.acknowledged.get() == 0
                 && self.overtime_since.get_or_init(begin_overtime).elapsed() < OVERTIME_MAX
+    }
+
+    /// Call it before a move. A cluster has recovered at an instant without migrations, which never comes while entities
+    /// keep moving their shards. So some time after the heal, this waits until the clients are told to stop.
+    pub(super) async fn let_migrations_end(&self) {
+        if self.has(Part::EntityShards) && self.load.recorder.since_heal() > Some(MIGRATING_AFTER_HEAL) {
+            self.note("rests");
+            self.load.stop.cancelled().await;
+        }
     }
 
     pub(super) fn now(&self) -> Duration {

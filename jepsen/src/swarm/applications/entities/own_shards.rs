@@ -100,6 +100,7 @@ impl Team<'_> {
     async fn keep_moving(&self) {
         let run = self.regions.run;
         while run.is_on() {
+            run.let_migrations_end().await;
             let entity = self.anywhere().copying_at_most(0);
             if Box::pin(entity.move_to(self.regions.any_region())).await == Ok(Moved::Done) {
                 run.count();
@@ -113,6 +114,7 @@ impl Team<'_> {
         let run = self.regions.run;
         while self.number > 0 && run.is_on() {
             run.pause(4_000).await;
+            run.let_migrations_end().await;
             if Box::pin(self.anywhere().move_to(self.regions.any_region())).await == Ok(Moved::Done) {
                 run.note("copies");
             }

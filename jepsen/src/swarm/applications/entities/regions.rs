@@ -80,6 +80,7 @@ impl<'a> Regions<'a> {
     /// Has a random client move the entity to a random region, or to the next if it is there.
     pub(super) async fn move_away(&self, name: impl Display) {
         let run = self.run;
+        run.let_migrations_end().await;
         let mut entity = self.entity(self.any_client(), name);
         if run.has(Part::EntityShards) && run.below(4) == 0 {
             entity = entity.copying_at_most(0);
