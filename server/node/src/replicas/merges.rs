@@ -94,11 +94,73 @@ async fn leave_merge_behind(group: &Group) -> Result<(), ReplicaError> {
 
 #[cfg(test)]
 mod tests {
-    use storage::sim_disk::SimDisk;
-
+    use std::assert_matches;
     use std::sync::Arc;
 
-    use crate::serve::testing::Served;
+    use storage::shard::{Absorb, Freeze, MergeStep, Split, Successor, encode_merge_step, encode_split};
+    use storage::sim_disk::SimDisk;
+
+    use super::*;
+    use crate::serve::testing::{Served, eventually};
+
+    /// A host whose only shard was split, and has absorbed the other half again. Returns the absorber and that half.
+    async fn after_a_merge() -> (Served, LocalShard, LocalShard) {
+        let served = Served::start(&Arc::new(SimDisk::new(1)), |_, _| {}).await;
+        served.init().await;
+        let host = &served.host;
+        let lower = host.shards().remove(0);
+        eventually(|| lower.group.is_leader()).await;
+        let now_ms = || host.entry_timestamp_ms(lower.group.id());
+        let split = Split {
+            r#gen: lower.store.generation(),
+            key: "m".into(),
+            shard: 90,
+            successors: vec![Successor {
+                of: lower.group.replica().0,
+                replica: 90,
+            }],
+            mark: raft::founding_mark(&[(ReplicaId(90), host.id())].into()),
+        };
+        lower.group.propose(encode_split(now_ms(), split)).await.unwrap();
+        eventually(|| host.shard(ShardId(90)).is_some_and(|it| it.group.is_leader())).await;
+        let upper = host.shard(ShardId(90)).unwrap();
+        let freeze = MergeStep::Freeze(Freeze {
+            r#gen: upper.store.generation(),
+        });
+        let freeze = encode_merge_step(now_ms(), freeze);
+        upper.group.propose(freeze).await.unwrap();
+        let absorb = MergeStep::Absorb(Absorb {
+            r#gen: lower.store.generation(),
+            shard: 90,
+            shard_gen: upper.store.generation(),
+        });
+        let absorb = encode_merge_step(now_ms(), absorb);
+        lower.group.propose(absorb).await.unwrap();
+        (served, lower, upper)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_absorbed_replica_stays_while_a_forced_recovery_has_closed_its_absorber() {
+        let (served, absorber, absorbed) = after_a_merge().await;
+        let (replicas, closed) = (&served.node.replicas, absorber.group.replica());
+        assert_matches!(replicas.outlive_merged(&absorbed).await, Ok(()));
+        let fenced = replicas.fence_replica(absorber.group.id(), closed, 1);
+        fenced.await.unwrap();
+        let kept = replicas.outlive_merged(&absorbed).await;
+        assert_matches!(kept, Err(ReplicaError::InUse(by)) if by == closed);
+        served.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_lone_absorbed_replica_stays_once_its_absorber_is_gone() {
+        let (served, absorber, absorbed) = after_a_merge().await;
+        let replicas = &served.node.replicas;
+        let destroyed = replicas.destroy_replica(absorber.group.id(), absorber.group.replica());
+        destroyed.await.unwrap();
+        let kept = replicas.outlive_merged(&absorbed).await;
+        assert_matches!(kept, Err(ReplicaError::InUse(by)) if by == absorbed.group.replica());
+        served.stop().await;
+    }
 
     /// Its state would stay in memory, and its file on the disk once it is deleted.
     #[tokio::test(flavor = "multi_thread")]
