@@ -36,6 +36,9 @@ pub enum ReplicaError {
     /// What it holds may still be needed by the replica that absorbs it.
     #[error("replica {0} may still need what it is to absorb, or is not here")]
     InUse(ReplicaId),
+    /// It was absorbed, and nothing else has its rows.
+    #[error("replica {0} is the only copy of its keys, since the replica that absorbed it is lost")]
+    OnlyCopy(ReplicaId),
     /// It was taken out of its group for good.
     #[error("replica {0} was fenced on this host")]
     Fenced(ReplicaId),

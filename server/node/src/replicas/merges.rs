@@ -1,11 +1,11 @@
 //! What merges ask of a host: a replica that absorbs another finds it here, and one that was absorbed goes only once the
 //! other can do without it.
 
-use placement::{Era, ReplicaId, ShardId};
+use placement::{Era, HostId, ReplicaId, ShardId};
 use raft::{Group, MachineFault, Urgency};
 
 use super::{ReplicaError, Replicas};
-use crate::host::LocalShard;
+use crate::host::{LocalShard, ShardMap};
 use crate::sync;
 
 /// The replica that has absorbed another one.
@@ -34,10 +34,7 @@ impl Replicas {
         self.wait_until_opened().await;
         let is_lost = self.is_set_aside(by.replica) || self.has_lost(by.shard);
         // Once its absorber is lost, a lone member has the only copy of its rows.
-        let is_lone = self
-            .host
-            .shard(source)
-            .is_some_and(|local| local.group.status().hosts.len() == 1);
+        let is_lone = self.host.shard(source).is_some_and(|local| is_lone(&local));
         if self.has_tombstone(by.replica) || is_lost && !is_lone {
             return Ok(());
         }
@@ -65,7 +62,9 @@ impl Replicas {
             self.host.shards()
         };
         // Without its absorber, a lone member has the only copy of its rows. Those of an earlier era are only fenced.
-        let mut is_only_copy = source.group.status().hosts.len() == 1 && Era::of(replica) == self.host.era();
+        let mut is_only_copy = is_lone(source)
+            && Era::of(replica) == self.host.era()
+            && !has_left(&self.host.map(), &start, self.host.id());
         for local in open {
             let range = local.store.range();
             if !local.store.limits().is_keyspace()
@@ -79,10 +78,20 @@ impl Replicas {
             }
         }
         match is_only_copy {
-            true => Err(ReplicaError::InUse(replica)),
+            true => Err(ReplicaError::OnlyCopy(replica)),
             false => Ok(()),
         }
     }
+}
+
+fn is_lone(local: &LocalShard) -> bool {
+    local.group.status().hosts.len() == 1
+}
+
+/// Whether the shard of `key` has moved away from `host`, and so has taken along what it absorbed.
+fn has_left(map: &ShardMap, key: &[u8], host: HostId) -> bool {
+    map.shard_of(key)
+        .is_some_and(|route| !route.hosts.contains(&host.0))
 }
 
 /// What a replica has absorbed is asked for neither after a crash, nor by a member that would be sent the log.
@@ -97,6 +106,7 @@ mod tests {
     use std::assert_matches;
     use std::sync::Arc;
 
+    use client::proto::ShardRoute;
     use storage::shard::{Absorb, Freeze, MergeStep, Split, Successor, encode_merge_step, encode_split};
     use storage::sim_disk::SimDisk;
 
@@ -152,14 +162,31 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_lone_absorbed_replica_stays_once_its_absorber_is_gone() {
+    async fn a_lone_absorbed_replica_stays_once_its_absorber_is_gone_without_a_move() {
         let (served, absorber, absorbed) = after_a_merge().await;
         let replicas = &served.node.replicas;
         let destroyed = replicas.destroy_replica(absorber.group.id(), absorber.group.replica());
         destroyed.await.unwrap();
         let kept = replicas.outlive_merged(&absorbed).await;
-        assert_matches!(kept, Err(ReplicaError::InUse(by)) if by == absorbed.group.replica());
+        assert_matches!(kept, Err(ReplicaError::OnlyCopy(of)) if of == absorbed.group.replica());
         served.stop().await;
+    }
+
+    #[test]
+    fn an_absorber_that_has_moved_away_has_taken_the_rows_along() {
+        let route = |start: &'static str, end: &'static str, host| ShardRoute {
+            start: start.into(),
+            end: end.into(),
+            hosts: vec![host],
+            ..ShardRoute::default()
+        };
+        let map = ShardMap {
+            shards: vec![route("", "x", 2), route("x", "", 1)],
+            ..ShardMap::default()
+        };
+        assert!(has_left(&map, b"m", HostId(1)));
+        assert!(!has_left(&map, b"m", HostId(2)));
+        assert!(!has_left(&ShardMap::default(), b"m", HostId(1)));
     }
 
     /// Its state would stay in memory, and its file on the disk once it is deleted.

@@ -3,6 +3,7 @@
 //! What must hold: a frozen replica outlasts the need of the one that absorbs it. The merge ended without this host, and the
 //! others have destroyed theirs: a replica that has the entry that absorbs and nothing to absorb would never apply another.
 
+use std::mem::discriminant;
 use std::time::Duration;
 
 use placement::{Command, Era, Tombstone};
@@ -27,10 +28,13 @@ impl Replicas {
     }
 
     async fn pay_once_absorbed(self, tombstone: Tombstone) {
+        let mut logged = None;
         while let Some(source) = self.frozen(&tombstone)
             && let Err(error) = self.outlive_merged(&source).await
         {
-            tracing::info!(shard = %tombstone.shard, %error, "an absorbed replica is kept for now");
+            if logged.replace(discriminant(&error)) != Some(discriminant(&error)) {
+                tracing::info!(shard = %tombstone.shard, %error, "an absorbed replica is kept for now");
+            }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         self.pay(tombstone).await;
