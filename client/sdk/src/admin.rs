@@ -656,7 +656,7 @@ fn failure_of(endpoint: &str, effect: Effect, status: &Status) -> AdminError {
     match status.code() {
         _ if status.source().is_some() => lost(effect, cause),
         Code::Unavailable => AdminError::Unreachable { cause },
-        // A host that checks rights also marks such a call as denied, and words it so.
+        // A host that checks rights also marks such a call as denied, and release 0.5 words it so.
         Code::Unimplemented => AdminError::Incompatible {
             message: cause.replace("permission denied: ", ""),
         },

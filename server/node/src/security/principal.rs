@@ -157,7 +157,7 @@ pub enum Denied {
     Keys(Verb, String),
     #[error("permission denied: no {0} access to the keys of this lease")]
     Lease(Verb),
-    #[error("permission denied: the request is malformed, or unknown to this host")]
+    #[error("the request is malformed, or unknown to this host")]
     Unknown,
     #[error("permission denied: requests from web pages are not allowed")]
     WebPage,
