@@ -61,9 +61,8 @@ impl Users {
             let (region, total) = (needed_region(state, shard)?, counts.values().sum::<f64>());
             let users = counts.iter().filter(|(_, count)| **count >= total * SHARE_MIN);
             let users = Vec::from_iter(users.map(|(region, _)| region.0.clone()));
-            let harmed = total - counts.get(region).copied().unwrap_or(0.0);
-            let is_shared = !state.collections().covers(&shard.range) || is_collection_shared(harmed, total);
-            (users.len() > 1 && is_shared).then_some((harmed as u64, shard, region, users))
+            let is_shared = !state.collections().covers(&shard.range) || is_collection_shared(counts, region);
+            (users.len() > 1 && is_shared).then_some((remote(counts, region) as u64, shard, region, users))
         }));
         found.sort_by_key(|(harmed, ..)| Reverse(*harmed));
         let count = found.len() as u64;
@@ -78,9 +77,15 @@ impl Users {
     }
 }
 
-/// For a collection's shard that gets `remote` of its `total` accesses from other regions.
-fn is_collection_shared(remote: f64, total: f64) -> bool {
-    remote >= (total * COLLECTION_SHARE_MIN).max(COLLECTION_ACCESSES_MIN)
+/// The accesses from other regions than `needed`.
+fn remote(counts: &BTreeMap<Region, f64>, needed: &Region) -> f64 {
+    let others = counts.iter().filter(|(region, _)| *region != needed);
+    others.map(|(_, count)| count).sum()
+}
+
+fn is_collection_shared(counts: &BTreeMap<Region, f64>, needed: &Region) -> bool {
+    let total = counts.values().sum::<f64>();
+    remote(counts, needed) >= (total * COLLECTION_SHARE_MIN).max(COLLECTION_ACCESSES_MIN)
 }
 
 /// The region without which a shard under `zone` has no quorum.
@@ -177,16 +182,16 @@ mod tests {
 
     #[test]
     fn travelers_do_not_make_a_collection_shared() {
-        let cases = [
-            (5.0, 10.0),
-            (2_000.0, 100_000.0),
-            (300.0, 1_000.0),
-            (850.0, 1_000.0),
-        ];
-        assert_eq!(
-            cases.map(|(remote, total)| is_collection_shared(remote, total)),
-            [false, false, true, true]
-        );
+        // The first region is the needed one.
+        let is_shared = |counts: &[f64]| {
+            let regions = (0..).map(|number: u32| Region(number.to_string()));
+            let counts = BTreeMap::from_iter(regions.zip(counts.iter().copied()));
+            is_collection_shared(&counts, &Region("0".to_owned()))
+        };
+        assert!(!is_shared(&[5.0, 5.0]));
+        assert!(!is_shared(&[98_000.0, 2_000.0]));
+        assert!(is_shared(&[700.0, 300.0]));
+        assert!(is_shared(&[140.0; 7]));
     }
 
     #[test]

@@ -200,7 +200,16 @@ async fn logins_outlast_a_region_once_the_advised_prefix_has_its_own_goal() {
         let ann = client.entity("users", "ann").unwrap();
         ann.put("greeting", "hello").await.unwrap();
     }
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    let third = cluster.client_from("z5").await.with_deadline(PATIENCE);
+    eventually("later accesses have been observed", || async {
+        for _ in 0..10 {
+            near.put("email/ann", "ann").await.unwrap();
+        }
+        third.get("email/ann").await.unwrap();
+        let listed = at_risk().to_string();
+        listed.contains("asia").then_some(()).ok_or(listed)
+    })
+    .await;
     assert!(!at_risk().to_string().contains("users/"), "{}", at_risk());
 
     sh.run(&remedy.replace("godwit", "g"));
