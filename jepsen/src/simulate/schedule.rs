@@ -267,6 +267,9 @@ impl Course<'_> {
         // A drawn swarm schedule is short, and goes on if it would prove too little.
         let overtime = OVERTIME_MAX * u32::from(self.is_swarm && plan.script.is_none());
         while self.now() < end
+            || heals_in_a_drain(plan)
+                && self.now() < end + OVERTIME_MAX
+                && !survival::is_draining(&self.world)
             || self.now() < end + overtime
                 && (weather.tally.len() < CLASSES_MIN.min(plan.faults.len())
                     || self.chronicle.done.is_empty())
@@ -305,10 +308,9 @@ impl Course<'_> {
         }
     }
 
-    /// Repairs need the hosts that the operator has drained. Only scripts demand it, since under other faults a request
-    /// for a drain can arrive after the heal.
+    /// Repairs need the hosts that the operator has drained.
     fn end_drains(&mut self, plan: &Plan) {
-        if plan.script.is_some() && plan.parts.has(Part::Drain) {
+        if heals_in_a_drain(plan) {
             self.until("the operator's drains end", HOMES_MAX, |course| {
                 !survival::is_draining(&course.world)
             });
@@ -531,6 +533,12 @@ impl Ended {
             .collect();
         (report, evidence, judgement)
     }
+}
+
+/// Whether the faults end during a drain, which must then end too. Only scripts demand that, since under other faults a
+/// request for a drain can arrive after the heal.
+fn heals_in_a_drain(plan: &Plan) -> bool {
+    plan.script.is_some() && plan.parts.has(Part::Drain)
 }
 
 /// What a schedule must show and did not.

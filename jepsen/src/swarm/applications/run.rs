@@ -24,7 +24,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Faults can fill a short run. A part that has shown nothing by its end gets this long in the healed cluster.
 const OVERTIME_MAX: Duration = Duration::from_secs(15);
 /// How long entities go on moving their shards in the healed cluster.
-const MIGRATING_AFTER_HEAL: Duration = Duration::from_secs(2);
+const MIGRATING_AFTER_HEAL: Duration = Duration::from_secs(1);
 const VIOLATIONS_MAX: usize = 10;
 
 pub(in crate::swarm) struct Run<'a> {
@@ -141,7 +141,8 @@ impl<'a> Run<'a> {
     /// Call it before a move. A cluster has recovered at an instant without migrations, which never comes while entities
     /// keep moving their shards. So some time after the heal, this waits until the clients are told to stop.
     pub(super) async fn let_migrations_end(&self) {
-        if self.has(Part::EntityShards) && self.load.recorder.since_heal() > Some(MIGRATING_AFTER_HEAL) {
+        let is_due = self.load.recorder.since_heal() > Some(MIGRATING_AFTER_HEAL);
+        if self.has(Part::EntityShards) && is_due && !self.load.stop.is_cancelled() {
             self.note("rests");
             self.load.stop.cancelled().await;
         }
