@@ -1,11 +1,11 @@
 //! What merges ask of a host: a replica that absorbs another finds it here, and one that was absorbed goes only once the
 //! other can do without it.
 
-use placement::{Era, HostId, ReplicaId, ShardId};
+use placement::{Era, ReplicaId, ShardId};
 use raft::{Group, MachineFault, Urgency};
 
 use super::{ReplicaError, Replicas};
-use crate::host::{LocalShard, ShardMap};
+use crate::host::LocalShard;
 use crate::sync;
 
 /// The replica that has absorbed another one.
@@ -62,9 +62,8 @@ impl Replicas {
             self.host.shards()
         };
         // Without its absorber, a lone member has the only copy of its rows. Those of an earlier era are only fenced.
-        let mut is_only_copy = is_lone(source)
-            && Era::of(replica) == self.host.era()
-            && !has_left(&self.host.map(), &start, self.host.id());
+        // The map cannot show that the absorber has moved away: after a restart, it may be older than the absorber.
+        let mut is_only_copy = is_lone(source) && Era::of(replica) == self.host.era();
         for local in open {
             let range = local.store.range();
             if !local.store.limits().is_keyspace()
@@ -88,12 +87,6 @@ fn is_lone(local: &LocalShard) -> bool {
     local.group.status().hosts.len() == 1
 }
 
-/// Whether the shard of `key` has moved away from `host`, and so has taken along what it absorbed.
-fn has_left(map: &ShardMap, key: &[u8], host: HostId) -> bool {
-    map.shard_of(key)
-        .is_some_and(|route| !route.hosts.contains(&host.0))
-}
-
 /// What a replica has absorbed is asked for neither after a crash, nor by a member that would be sent the log.
 async fn leave_merge_behind(group: &Group) -> Result<(), ReplicaError> {
     group.checkpoint(Urgency::Awaited).await?;
@@ -106,7 +99,6 @@ mod tests {
     use std::assert_matches;
     use std::sync::Arc;
 
-    use client::proto::ShardRoute;
     use storage::shard::{Absorb, Freeze, MergeStep, Split, Successor, encode_merge_step, encode_split};
     use storage::sim_disk::SimDisk;
 
@@ -162,31 +154,20 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_lone_absorbed_replica_stays_once_its_absorber_is_gone_without_a_move() {
+    async fn a_lone_absorbed_replica_stays_once_its_absorber_is_gone_whatever_the_map_says() {
         let (served, absorber, absorbed) = after_a_merge().await;
         let replicas = &served.node.replicas;
         let destroyed = replicas.destroy_replica(absorber.group.id(), absorber.group.replica());
         destroyed.await.unwrap();
+        let mut map = (*served.host.map()).clone();
+        map.version = u64::MAX;
+        for route in &mut map.shards {
+            route.hosts = vec![served.host.id().0 + 1];
+        }
+        served.host.set_map(map);
         let kept = replicas.outlive_merged(&absorbed).await;
         assert_matches!(kept, Err(ReplicaError::OnlyCopy(of)) if of == absorbed.group.replica());
         served.stop().await;
-    }
-
-    #[test]
-    fn an_absorber_that_has_moved_away_has_taken_the_rows_along() {
-        let route = |start: &'static str, end: &'static str, host| ShardRoute {
-            start: start.into(),
-            end: end.into(),
-            hosts: vec![host],
-            ..ShardRoute::default()
-        };
-        let map = ShardMap {
-            shards: vec![route("", "x", 2), route("x", "", 1)],
-            ..ShardMap::default()
-        };
-        assert!(has_left(&map, b"m", HostId(1)));
-        assert!(!has_left(&map, b"m", HostId(2)));
-        assert!(!has_left(&ShardMap::default(), b"m", HostId(1)));
     }
 
     /// Its state would stay in memory, and its file on the disk once it is deleted.
