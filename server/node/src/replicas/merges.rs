@@ -160,7 +160,7 @@ mod tests {
         let destroyed = replicas.destroy_replica(absorber.group.id(), absorber.group.replica());
         destroyed.await.unwrap();
         let mut map = (*served.host.map()).clone();
-        map.version = u64::MAX;
+        map.version += 1_000;
         for route in &mut map.shards {
             route.hosts = vec![served.host.id().0 + 1];
         }
