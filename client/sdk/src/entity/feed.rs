@@ -2,7 +2,7 @@
 //!
 //! Both must start where no transaction is half seen, so a new watch starts from a snapshot. Both go on without the shards
 //! that are unavailable. A watch that begins meanwhile starts from a cut of the others, and in the lost shards from a time.
-//! Once those are back, it takes a snapshot, at which [`Reorder::align`] makes up for the moves that its start divided.
+//! Once those are back, it takes a snapshot, at which [`Reorder::align`] drops what its start divided.
 
 use std::time::Duration;
 

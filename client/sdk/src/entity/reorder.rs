@@ -301,6 +301,59 @@ mod tests {
         }
     }
 
+    fn drawing(mut state: u64) -> impl FnMut(u64) -> u64 {
+        move |bound| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) % bound
+        }
+    }
+
+    fn value_of(change: &Change) -> u8 {
+        match change {
+            Change::Put(pair) => pair.value[0],
+            Change::Delete(_) => 0,
+        }
+    }
+
+    /// The available streams start from one cut. Each lost one starts at some earlier revision, and comes late.
+    #[test]
+    fn a_start_in_an_outage_gives_an_unbroken_end_of_the_history() {
+        let everything = crate::WatchPosition::of(vec![(KeyRange::all(), u64::MAX)]);
+        for seed in 0..3_000 {
+            let mut below = drawing(seed);
+            let (mut history, mut place) = (History::default(), None);
+            let (mut cut, mut before_cut) = (0, 0);
+            for value in 1..20 {
+                let to =
+                    [place, place, Some(below(3) as u32), Some(below(3) as u32), None][below(5) as usize];
+                history.change("x", std::mem::replace(&mut place, to), to, value);
+                if value == 12 {
+                    (cut, before_cut) = (history.revision, history.expected["x"].len());
+                }
+            }
+            let (lost, available): (Vec<usize>, Vec<usize>) = (0..4).partition(|_| below(2) == 0);
+            let range_of = |stream: &usize| match *stream {
+                DIRECTORY => KeyRange::prefix(layout::locator_prefix("u")),
+                slot => KeyRange::prefix(layout::slot_prefix("u", slot as u32)),
+            };
+            let mut reorder = Reorder::resumed(lost.iter().map(range_of).collect(), &[]);
+            let starts = available.iter().map(|stream| (*stream, cut));
+            for (stream, start) in starts.chain(lost.iter().map(|stream| (*stream, below(cut + 1)))) {
+                let events = history.streams[stream].drain(..).flatten();
+                let events = events.filter(|event| event.pair.mod_revision > start);
+                reorder.push(events.collect(), Duration::ZERO);
+            }
+            reorder.align(&everything, Duration::ZERO);
+            let found = Vec::from_iter(reorder.take_ready().iter().map(|(_, change)| value_of(change)));
+            let all = &history.expected["x"];
+            assert!(
+                all.ends_with(&found) && found.ends_with(&all[before_cut..]),
+                "seed {seed}: {found:?} of {all:?}, which has {before_cut} before the cut"
+            );
+            assert!(reorder.is_empty() && reorder.bytes() == 0, "seed {seed}");
+        }
+    }
+
     #[test]
     fn a_start_that_divides_moves_is_aligned() {
         let everything = crate::WatchPosition::of(vec![(KeyRange::all(), u64::MAX)]);
@@ -331,11 +384,7 @@ mod tests {
             reorder.push(history.streams[2].drain(..).flatten().collect(), Duration::ZERO);
             assert!(reorder.take_ready().is_empty());
             reorder.align(&everything, Duration::ZERO);
-            let values = reorder.take_ready().into_iter().map(|(_, change)| match change {
-                Change::Put(pair) => pair.value[0],
-                Change::Delete(_) => 0,
-            });
-            let values = Vec::from_iter(values);
+            let values = Vec::from_iter(reorder.take_ready().iter().map(|(_, change)| value_of(change)));
             assert!(
                 values == [4, 6, 8] || values == [1, 4, 6, 8],
                 "{missed}: {values:?}"
@@ -347,11 +396,7 @@ mod tests {
     #[test]
     fn any_interleaving_of_the_streams_gives_each_entitys_changes_in_order() {
         for seed in 0..300_u64 {
-            let mut state = seed;
-            let mut below = |bound: u64| {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                (state >> 33) % bound
-            };
+            let mut below = drawing(seed);
             let (mut history, mut places) = (History::default(), [None; 3]);
             for value in 1..60 {
                 let (entity, to) = (below(3) as usize, below(4) as u32);
@@ -367,10 +412,7 @@ mod tests {
             }
             let mut found = BTreeMap::from_iter(history.expected.keys().map(|id| (id.clone(), Vec::new())));
             for (id, change) in reorder.take_ready() {
-                found.entry(id).or_default().push(match change {
-                    Change::Put(pair) => pair.value[0],
-                    Change::Delete(_) => 0,
-                });
+                found.entry(id).or_default().push(value_of(&change));
             }
             assert_eq!(found, history.expected, "seed {seed}");
             assert_eq!((reorder.held().count(), reorder.bytes()), (0, 0), "seed {seed}");

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{Edge, Origin, Reorder, Revision, Transition, Waiting};
-use crate::entity::layout::{self, KeyKind, Marker};
+use crate::entity::layout::{self, KeyKind};
 use crate::proto::KeyValue;
 use crate::{Event, KeyRange, WatchPosition, seeded_bug};
 
@@ -81,40 +81,13 @@ impl Reorder {
         (held, steps)
     }
 
-    /// Makes up for the halves of transitions that lay before the start. All events up to `snapshot` must have come.
-    ///
-    /// No transition is half seen at a snapshot. So up to there, a slot's edges and those that the locator implies differ
-    /// only at the beginning. Surplus ones are dropped with all before them, and missing ones are supplied.
+    /// Drops what the start has divided. All events up to `snapshot` must have come.
     pub(in crate::entity) fn align(&mut self, snapshot: &WatchPosition, now: Duration) {
         self.unaligned.clear();
-        let is_included = |(key, revision): (Bytes, u64)| Some(revision) <= snapshot.revision_of(&key);
         for (id, mut waiting) in std::mem::take(&mut self.waiting) {
-            let count = waiting
-                .locator
-                .iter()
-                .take_while(|it| is_included((it.key.clone(), it.revision)))
-                .count();
-            let mut implied = waiting.implied_edges(count);
-            for slot in implied.keys() {
-                waiting.slots.entry(*slot).or_default();
-            }
-            for (slot, queue) in &mut waiting.slots {
-                let implied = implied.remove(slot).unwrap_or_default();
-                let included = queue.iter().take_while(|it| is_included(it.place()));
-                let mut edges = included.filter(|it| it.edge().is_some()).count();
-                // Seeded bug B172: a watch that began in an outage does not make up for divided moves.
-                if !seeded_bug::is_on("B172") {
-                    while edges > implied.len()
-                        && let Some(surplus) = queue.pop_front()
-                    {
-                        edges -= usize::from(surplus.edge().is_some());
-                        self.bytes -= surplus.bytes();
-                    }
-                    for missing in implied.into_iter().rev().skip(edges) {
-                        self.bytes += missing.bytes();
-                        queue.push_front(missing);
-                    }
-                }
+            // Seeded bug B172: a watch that began in an outage does not make up for divided moves.
+            if !seeded_bug::is_on("B172") {
+                self.bytes -= waiting.align(snapshot);
             }
             waiting.since = now;
             self.settle(id, waiting, now);
@@ -123,8 +96,46 @@ impl Reorder {
 }
 
 impl Waiting {
-    /// The edges of the first transitions, by slot.
-    fn implied_edges(&self, transitions: usize) -> BTreeMap<u32, Vec<Revision>> {
+    /// Begins after the last transition of which some part lay before the start. Returns the bytes that it has dropped.
+    ///
+    /// No transition is half seen at a snapshot, so edges and transitions are paired backwards from there. Earlier changes
+    /// must go too: the changes between them and the start may never come, and later ones may have been handed out.
+    fn align(&mut self, snapshot: &WatchPosition) -> usize {
+        let is_included = |key: &[u8], revision| Some(revision) <= snapshot.revision_of(key);
+        let mut unpaired = BTreeMap::from_iter(self.slots.iter().map(|(slot, queue)| {
+            let included = queue.iter().take_while(|it| {
+                let (marker, revision) = it.place();
+                is_included(&marker, revision)
+            });
+            (*slot, included.filter(|it| it.edge().is_some()).count())
+        }));
+        let included = self
+            .locator
+            .iter()
+            .take_while(|it| is_included(&it.key, it.revision));
+        let mut transitions = self.slots_of(included);
+        while let Some(slots) =
+            transitions.pop_if(|slots| slots.iter().all(|slot| unpaired.get(slot) > Some(&0)))
+        {
+            for slot in slots {
+                unpaired.entry(slot).and_modify(|edges| *edges -= 1);
+            }
+        }
+        self.locator.drain(..transitions.len());
+        let mut bytes = 0;
+        for (queue, mut edges) in self.slots.values_mut().zip(unpaired.into_values()) {
+            while edges > 0
+                && let Some(dropped) = queue.pop_front()
+            {
+                edges -= usize::from(dropped.edge().is_some());
+                bytes += dropped.bytes();
+            }
+        }
+        bytes
+    }
+
+    /// For each of the first transitions, the slots in which it is an edge.
+    fn slots_of<'a>(&self, transitions: impl Iterator<Item = &'a Transition>) -> Vec<Vec<u32>> {
         let begins_with_departure =
             |queue: &VecDeque<Revision>| queue.iter().find_map(Revision::edge) == Some(Edge::Departure);
         let mut place = self
@@ -132,27 +143,15 @@ impl Waiting {
             .iter()
             .find(|(_, queue)| begins_with_departure(queue))
             .map(|(slot, _)| *slot);
-        let mut implied = BTreeMap::<u32, Vec<Revision>>::new();
-        for transition in self.locator.iter().take(transitions) {
-            let Some(stored) = layout::parse(&transition.key) else {
-                continue;
-            };
+        Vec::from_iter(transitions.map(|transition| {
             let from = match transition.from {
                 Origin::Absent => None,
                 Origin::Slot(slot) => Some(slot),
                 Origin::Omitted => place,
             };
             place = transition.to;
-            for (slot, edge) in [(from, Edge::Departure), (transition.to, Edge::Arrival)] {
-                let Some(slot) = slot else { continue };
-                let marker = Marker::new(stored.collection, slot, stored.id);
-                implied
-                    .entry(slot)
-                    .or_default()
-                    .push(Revision::of_marker(marker.key, 0, edge));
-            }
-        }
-        implied
+            Vec::from_iter(from.into_iter().chain(transition.to))
+        }))
     }
 }
 
