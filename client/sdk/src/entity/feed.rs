@@ -33,7 +33,8 @@ const PROBE_DELAY: Duration = Duration::from_millis(300);
 /// Where a watch of a collection begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CollectionFrom {
-    /// With the changes after the call. It takes a snapshot, of the available shards if some are not.
+    /// With the changes after the call. It takes a snapshot, of the available shards if some are not. The others start
+    /// from a time on their own clocks, and may add a few earlier changes.
     Now,
     /// With exactly the changes that this [`Collection::snapshot`] lacks.
     Snapshot(SnapshotToken),

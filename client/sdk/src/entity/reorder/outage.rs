@@ -85,7 +85,7 @@ impl Reorder {
     pub(in crate::entity) fn align(&mut self, snapshot: &WatchPosition, now: Duration) {
         self.unaligned.clear();
         for (id, mut waiting) in std::mem::take(&mut self.waiting) {
-            // Seeded bug B172: a watch that began in an outage does not make up for divided moves.
+            // Seeded bug B172: a watch that began in an outage is not aligned.
             if !seeded_bug::is_on("B172") {
                 self.bytes -= waiting.align(snapshot);
             }
