@@ -1,5 +1,6 @@
 """What the client concludes from a host's answer to `Features`, or from its silence."""
 
+import asyncio
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +10,9 @@ import pytest
 
 from fake import FakeHost
 from godwit import Client, UnavailableError, UnsupportedError
+from godwit._connection import NOT_SENT, Connection
+from godwit._routes import Route
+from godwit._transport import _list_features
 from support import TIMEOUT_S, eventually
 
 
@@ -59,6 +63,17 @@ def test_an_origin_and_a_cache_need_their_features(host: FakeHost) -> None:
     with Client(host.endpoint) as client, pytest.raises(UnsupportedError, match="streams"), client.cache("a"):
         pass
     assert host.puts == 0
+
+
+def test_a_connection_that_is_closed_just_before_the_question_is_unavailable(host: FakeHost) -> None:
+    async def ask() -> None:
+        connection = Connection(Route(host.endpoint), None)
+        # As the timer does with a spare connection that has no call yet.
+        asyncio.get_running_loop().call_soon(connection.close)
+        await _list_features(connection, TIMEOUT_S)
+
+    with pytest.raises(UnavailableError, match=NOT_SENT):
+        asyncio.run(ask())
 
 
 def test_writes_go_in_lanes_from_the_end_of_an_upgrade(

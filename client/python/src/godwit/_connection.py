@@ -30,6 +30,7 @@ NOT_SERVING = b"\x08\x02"
 ANNOUNCED_VERSION_HEADER = "godwit-announced-version"
 # gRPC's message for a call that has not left the client. After any other, the call may have reached a host.
 NOT_SENT = "failed to connect to all addresses"
+CLOSED = f"{NOT_SENT}: the connection is closed"
 CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1),
@@ -87,6 +88,8 @@ class Connection:
         caller: Metadata = (),
     ) -> T:
         """Makes one attempt."""
+        if self._is_closed:  # A task that sends starts only after the loop's next turn.
+            raise UnavailableError(CLOSED)
         if current.loop:
             return self._send_blocking(method, request, timeout, caller)
         return await self.calls.wait(
@@ -134,7 +137,7 @@ class Connection:
         except ValueError as error:
             if self._is_closed:  # By the loop, since this connection was chosen.
                 error.__traceback__ = None
-                raise UnavailableError(f"{NOT_SENT}: the connection is closed") from None
+                raise UnavailableError(CLOSED) from None
             raise
         finally:
             self.calls.discard(relay)
