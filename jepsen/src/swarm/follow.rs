@@ -367,7 +367,8 @@ impl<'a> FollowDrill<'a> {
         let restore = async |flag: Option<&str>| {
             let mut restore = self.backup("restore", source)?;
             restore.args(["--at", time, "--connect", &address, "--allow-insecure", "--json"]);
-            restore.args(flag);
+            // A nemesis may have confined a prefix to other regions than that of this host.
+            restore.arg("--widen").args(flag);
             output_of(restore).await
         };
         let mut output = restore(None).await;
