@@ -137,7 +137,10 @@ impl State {
         }
         let retried_ms = self.limits.evictable_idle_ms.min(self.limits.retention_ms);
         // A transaction that is anchored at a key which was just deleted may yet be aborted from another shard.
-        let has_deaths = self.keys.first_death_above(self.retention.floor()).is_some();
+        // Between the two floors of a merged shard, replicas differ in what they have swept.
+        let floor = self.retention.floor();
+        let has_deaths =
+            floor < self.retention.highest_floor() || self.keys.first_death_above(floor).is_some();
         let has_traces = (has_deaths && !self.limits.is_keyspace()) || self.sessions.has_sums();
         self.erasures.push(ErasureMark {
             id,

@@ -292,6 +292,7 @@ pub(crate) fn apply_batch(
 /// What an entry does before its mutations.
 pub(super) fn begin_batch(state: &mut State, at: Position, batch: &Batch) {
     state.rules = state.rules.max(batch.rules);
+    let kept = state.note_batch(batch, at.term);
     if state.rules >= Rules::V6 {
         state
             .retention
@@ -317,7 +318,7 @@ pub(super) fn begin_batch(state: &mut State, at: Position, batch: &Batch) {
     if let Some(upkeep) = &batch.upkeep {
         state.apply_upkeep(upkeep);
     }
-    if let Some(revision) = batch.stamp.and_then(|stamp| stamp.keeps_revision) {
+    if let Some(revision) = kept {
         state.retention.keep(revision, state.clock_ms, state.revision);
     }
     if let Some(stamp) = &batch.stamp {
@@ -405,7 +406,10 @@ impl State {
         let print = match self.rules {
             Rules::V5 => print,
             Rules::V6 | Rules::V7 | Rules::V8 => print.number(self.rules as u64),
-            Rules::V9 => print.number(self.rules as u64).number(self.append_floor),
+            Rules::V9 => print
+                .number(self.rules as u64)
+                .number(self.append_floor)
+                .number(self.ttl_clock.entry_term),
         };
         let print = self.retention.fingerprint(print);
         let limits = LimitsBody::from(self.limits);

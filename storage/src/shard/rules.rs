@@ -22,7 +22,7 @@ pub enum Rules {
     V7 = 7,
     /// Those of cluster version 8: staged keys, and deletions of any size within an entity.
     V8 = 8,
-    /// Those of cluster version 9: appends.
+    /// Those of cluster version 9: appends, and history that outlasts an outage.
     V9 = 9,
 }
 

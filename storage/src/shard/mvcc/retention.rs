@@ -170,10 +170,13 @@ impl Retention {
     /// Whether `revision` has used up half of its retention at `now_ms`, and may be kept longer.
     pub(crate) fn should_keep(&self, revision: u64, clock_ms: u64, now_ms: u64) -> bool {
         let is_aging = |expiry_ms| expiry_ms <= now_ms.saturating_add(self.retention_ms / 2);
+        self.expiry_ms(clock_ms, revision + 1).is_some_and(is_aging) && self.may_keep(revision, now_ms)
+    }
+
+    /// Whether `revision` is readable, and has been kept for less than [`KEPT_MS_MAX`] at `at_ms`.
+    pub(crate) fn may_keep(&self, revision: u64, at_ms: u64) -> bool {
         let first_kept = self.kept.iter().find(|age| age.revision > revision);
-        revision >= self.floor
-            && self.expiry_ms(clock_ms, revision + 1).is_some_and(is_aging)
-            && first_kept.is_none_or(|age| now_ms < age.at_ms.saturating_add(KEPT_MS_MAX))
+        revision >= self.floor && first_kept.is_none_or(|age| at_ms < age.at_ms.saturating_add(KEPT_MS_MAX))
     }
 
     /// Makes `revision` readable for a whole period from `clock_ms`, when the shard stands at `newest`.
@@ -253,6 +256,11 @@ impl Retention {
     /// no longer visible to anyone.
     pub(crate) fn floor(&self) -> u64 {
         self.floor
+    }
+
+    /// The oldest revision at which all keys can be read. It is above [`Retention::floor`] only after a merge.
+    pub(crate) fn highest_floor(&self) -> u64 {
+        self.floor_over(b"", None)
     }
 
     /// The oldest revision at which the keys of `[start, end)` can be read; an `end` of `None` means to the end.

@@ -250,7 +250,7 @@ impl Inner {
         self.state.absorb(dowry.state);
         self.live_bytes += dowry.live_bytes;
         self.reclaimed = self.reclaimed.min(self.state.retention.floor());
-        self.merged_floor = self.state.retention.floor_over(b"", None);
+        self.merged_floor = self.state.retention.highest_floor();
         self.has_uncounted_rows = true;
         self.activity = Activity::Idle;
     }

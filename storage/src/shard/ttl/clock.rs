@@ -30,6 +30,9 @@ pub struct Stamp {
     /// A snapshot at this revision is being read, and stays for another retention period. Needs cluster version 9.
     #[prost(uint64, optional, tag = "21")]
     pub keeps_revision: Option<u64>,
+    /// The old versions are too large to stay for another retention period, if this entry ends an outage.
+    #[prost(bool, tag = "22")]
+    pub has_large_history: bool,
     /// The entry deletes overdue keys, and has an outcome for that. It must have no mutations.
     #[prost(bool, tag = "6")]
     pub expires_keys: bool,
@@ -69,6 +72,9 @@ pub(crate) struct Clock {
     /// Begins at the shard's wall clock, and then advances only by the time that has certainly passed.
     #[prost(uint64, optional, tag = "6")]
     pub(in crate::shard) steady_ms: Option<u64>,
+    /// The term of the latest batch, with or without a stamp. 0 before [`Rules::V9`].
+    #[prost(uint64, tag = "7")]
+    pub(in crate::shard) entry_term: u64,
 }
 
 impl Stamp {
@@ -95,11 +101,6 @@ impl Stamp {
 }
 
 impl Clock {
-    /// Whether the latest stamp is from this term.
-    pub(in crate::shard) fn is_of_term(&self, term: u64) -> bool {
-        self.term == term
-    }
-
     /// Takes the stamp of an entry of `term`, and returns the milliseconds that have certainly passed.
     pub(super) fn tick(&mut self, stamp: &Stamp, term: u64) -> u64 {
         let continues = (self.term, self.run) == (stamp.term, stamp.run) && stamp.term == term;
@@ -116,7 +117,7 @@ impl Clock {
             // Batches can overtake each other on their way to the log.
             uptime_ms: stamp.uptime_ms.max(since_ms),
             unix_ms: stamp.unix_ms,
-            steady_ms: self.steady_ms,
+            ..*self
         };
         self.uptime_ms - since_ms
     }

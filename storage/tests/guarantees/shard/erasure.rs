@@ -67,6 +67,21 @@ fn a_mark_survives_a_restart_and_ignores_later_deletions() {
 }
 
 #[test]
+fn a_mark_after_a_merge_does_not_depend_on_what_a_replica_has_swept() {
+    let [swept, unswept] = [true, false].map(|sweeps| {
+        let pair = pair();
+        write(&pair.right, 1, &[compact(9, 4, "n", 3)]);
+        if sweeps {
+            pair.right.sweep_all();
+        }
+        pair.merge();
+        erase(&pair.left, 1, 1);
+        pair.left.state_hash()
+    });
+    assert_eq!(swept, unswept);
+}
+
+#[test]
 fn a_merged_shard_keeps_the_later_mark_and_only_those_of_both_halves() {
     let pair = pair();
     write(&pair.right, 1, &[put(9, 4, "n", b"new")]);

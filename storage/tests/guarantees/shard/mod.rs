@@ -19,6 +19,7 @@ mod leases;
 mod malformed;
 mod merges;
 mod narrow_changes;
+mod outages;
 mod past_scans;
 mod power_cut;
 mod request_ids;

@@ -78,7 +78,7 @@ impl LocalShard {
 
     pub(crate) fn stamp(&self, host: &Host) -> Stamp {
         let (term, unix_ms) = (self.group.leading_term().unwrap_or(0), agreed_unix_ms(host));
-        let keeps_revision = self.kept_after_outage(host);
+        let has_large_history = self.store.has_large_history_after_pause(self.now_ms(host));
         let mut state = sync::lock(&self.ttl_timer.0);
         Stamp {
             term,
@@ -87,7 +87,8 @@ impl LocalShard {
                 .get_or_insert_with(|| unix_ms ^ host.id().0.reverse_bits()),
             uptime_ms: host.uptime().as_millis() as u64,
             unix_ms,
-            keeps_revision,
+            keeps_revision: None,
+            has_large_history,
             observed: state.observed,
             expires_keys: false,
             lifts_lease_limit: host.config().limits.leases_max == LEASES_UNLIMITED
@@ -155,7 +156,7 @@ impl LocalShard {
             expires_keys: true,
             ..self.stamp(host)
         };
-        let entry = stamp.encode_batch(self.next_timestamp_ms(host), []);
+        let entry = stamp.encode_under(self.newest_rules(host), self.next_timestamp_ms(host), []);
         let Ok(Ok((_, response))) = timeout(PROPOSAL_TIMEOUT, self.group.propose(entry)).await else {
             return false;
         };

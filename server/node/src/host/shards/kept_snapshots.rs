@@ -37,13 +37,3 @@ impl Host {
         }
     }
 }
-
-impl LocalShard {
-    /// The revision that the next entry must keep, so that an outage does not use up the retention period.
-    pub(crate) fn kept_after_outage(&self, host: &Host) -> Option<u64> {
-        let kept = self
-            .store
-            .kept_after_outage(self.group.leading_term()?, self.now_ms(host));
-        kept.filter(|_| self.newest_rules(host) >= Rules::V9)
-    }
-}
