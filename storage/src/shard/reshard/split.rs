@@ -361,7 +361,7 @@ impl State {
                 .expiries
                 .split_divided(&split.key, &mut division.deadlines)
                 .into(),
-            ttl_clock: self.ttl_clock,
+            ttl_clock: self.ttl_clock.for_new_group(),
             intents: std::mem::take(&mut upper.intents),
             retention: self.retention.clone(),
             erasures: self.erasures.clone(),

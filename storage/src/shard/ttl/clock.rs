@@ -122,6 +122,14 @@ impl Clock {
         self.uptime_ms - since_ms
     }
 
+    /// For a shard that is split off. Its terms begin at 1, so a higher one of its parent would hide an election.
+    pub(in crate::shard) fn for_new_group(self) -> Self {
+        Self {
+            entry_term: self.entry_term.min(1),
+            ..self
+        }
+    }
+
     /// After a merge, the time since the last stamp may precede puts of the other shard.
     pub(in crate::shard) fn absorb(&mut self, other: &Self) {
         // Scrubs must agree with older builds while those can be members.

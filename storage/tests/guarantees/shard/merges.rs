@@ -49,6 +49,10 @@ pub(super) fn pair() -> Pair {
     let (disk, left) = simulated(LEFT);
     let rows = [put(9, 1, "n", b"old"), put(9, 2, "w", b"gone"), delete(9, 3, "w")];
     apply(&left, 1, &[&[open_session(9)][..], &rows].concat());
+    split_in_term(disk, left, 1)
+}
+
+pub(super) fn split_in_term(disk: Arc<SimDisk>, left: ShardStore, term: u64) -> Pair {
     checkpoint(&left);
     let split = Split {
         r#gen: 3,
@@ -57,7 +61,7 @@ pub(super) fn pair() -> Pair {
         successors: vec![Successor { of: 1, replica: 21 }],
         mark: Bytes::from_static(b"mark 0"),
     };
-    enter(&left, encode_split(1, split));
+    apply_in_term(&left, term, &encode_split(1, split));
     let [heir] = left.heirs().try_into().unwrap();
     let points = HostFailpoints::disarmed();
     heir.write(&*disk, Path::new(RIGHT), &right_identity(), 1 << 20, &points)

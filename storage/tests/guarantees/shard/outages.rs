@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::shard::ttl::Stamp;
-use storage::shard::{Erase, Position, ReadError, Rules, ShardStore, Upkeep, encode_scrub};
+use storage::shard::{Erase, ReadError, Rules, ShardStore, Upkeep, encode_scrub};
 use storage::sim_disk::SimDisk;
 
-use super::merges::{pair, write};
+use super::merges::{pair, split_in_term, write};
 use super::support::*;
 
 const PATH: &str = "/shard";
@@ -21,15 +21,14 @@ const RETURN_MS: u64 = 10 * RETENTION_MS;
 fn with_history(rules: Rules) -> (Arc<SimDisk>, ShardStore) {
     let (disk, store) = simulated(PATH);
     apply_entry(&store, &rules.encode_batch(1, []));
-    let mutations = [open_session(7), put(7, 1, "a", b"1"), put(7, 2, "a", b"2")];
+    let mutations = [open_session(7), put(7, 1, "n", b"1"), put(7, 2, "n", b"2")];
     apply(&store, 1, &mutations);
     (disk, store)
 }
 
 fn keeps_history_after(store: &ShardStore, term: u64, entry: &Bytes) -> bool {
-    let index = store.applied().unwrap().index + 1;
-    store.apply(Position { term, index }, Some(entry)).unwrap();
-    match store.get_at(b"a", 1) {
+    apply_in_term(store, term, entry);
+    match store.get_at(b"n", 1) {
         Err(ReadError::Compacted { .. }) => false,
         other => other.map(|_| true).unwrap(),
     }
@@ -138,4 +137,14 @@ fn an_outage_after_a_merge_does_not_depend_on_what_a_replica_has_swept() {
         pair.left.state_hash()
     });
     assert_eq!(swept, unswept);
+}
+
+#[test]
+fn a_shard_that_was_split_off_counts_its_own_terms() {
+    for (term, is_kept) in [(1, false), (2, true)] {
+        let (disk, parent) = with_history(Rules::V9);
+        let child = split_in_term(disk, parent, 2).right;
+        let entry = batch(RETURN_MS, &[]);
+        assert_eq!(keeps_history_after(&child, term, &entry), is_kept, "{term}");
+    }
 }

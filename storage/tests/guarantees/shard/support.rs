@@ -145,8 +145,12 @@ pub(crate) fn batch(stamped_ms: u64, mutations: &[Mutation]) -> Bytes {
 
 /// Applies an entry at the next index.
 pub(crate) fn apply_entry(store: &ShardStore, payload: &Bytes) -> Vec<Outcome> {
+    apply_in_term(store, 1, payload)
+}
+
+pub(crate) fn apply_in_term(store: &ShardStore, term: u64, payload: &Bytes) -> Vec<Outcome> {
     let index = store.applied().map_or(0, |applied| applied.index) + 1;
-    store.apply(at(index), Some(payload)).unwrap()
+    store.apply(Position { term, index }, Some(payload)).unwrap()
 }
 
 /// The same, for an entry with one outcome.
