@@ -12,3 +12,7 @@ mod output;
 pub mod program;
 pub mod serve;
 pub mod verbs;
+
+// Only their features matter; see Cargo.toml.
+#[cfg(feature = "test-build")]
+use {goldenscript as _, proptest as _};
