@@ -1,13 +1,26 @@
-//! Limits how many tests run beside one that needs CPU time.
+//! Admission control: a test starts its hosts when the machine has CPU time for them.
 //!
-//! Most tests wait for their hosts, so five may run at once. More saturate two cores, and a restart then takes so
-//! long that its host is marked down. `run-tests` gives this binary more threads than permits, since a queued test
-//! occupies one. A test holds its permits until its thread ends, however many clusters it starts.
+//! Most tests wait for their hosts, so many can run at once. But on saturated CPUs a restart takes so long that its
+//! host is marked down. How many fit depends on the tests, the machine and its other work, so the next test waits
+//! until a short computation is no longer delayed. `run-tests` gives this binary more threads than can be admitted,
+//! since a waiting test occupies one. A test stays admitted until its thread ends, however many clusters it starts.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::cell::Cell;
+use std::io::Write;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-const PERMITS: usize = 5;
-const DEMANDING_PERMITS: usize = 3;
+use rustix::time::{ClockId, clock_gettime};
+
+/// So many tests run however busy the machine is.
+const RUNNING_MIN: usize = 2;
+const RUNNING_MAX: usize = 16;
+/// Longer than a time slice, so that the probe meets the other runnable threads and a container's quota.
+const PROBE_CPU: Duration = Duration::from_millis(15);
+/// The probe may take this long, which means that it shares its core with less than one other thread.
+const PROBE_ELAPSED_MAX: Duration = Duration::from_millis(25);
+const PROBE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Prefixes of the tests that saturate the CPUs, train at low priority or need a steady request rate.
 /// They run one at a time.
@@ -27,41 +40,76 @@ const DEMANDING: &[&str] = &[
     "snapshots::what_is_written_while",
 ];
 
-static FREE: Mutex<usize> = Mutex::new(PERMITS);
-static RELEASED: Condvar = Condvar::new();
-/// Held while waiting, so that small requests do not starve a large one.
+static RUNNING: AtomicUsize = AtomicUsize::new(0);
+/// Held by the one test that probes.
 static NEXT: Mutex<()> = Mutex::new(());
 /// Demanding tests wait for each other here, where they do not hold up the rest.
 static DEMANDING_QUEUE: Mutex<()> = Mutex::new(());
 
-struct Permits {
-    count: usize,
+thread_local! {
+    static ADMISSION: Admission = admit();
+    static HOSTS_CPU: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+struct Admission {
+    test: String,
+    since: Instant,
     _turn: Option<MutexGuard<'static, ()>>,
 }
 
-impl Drop for Permits {
+impl Drop for Admission {
+    /// Appends the test's cost to the file `CLUSTER_TEST_TIMES`, in the form that `.ci/budget` reads.
     fn drop(&mut self) {
-        *FREE.lock().unwrap() += self.count;
-        RELEASED.notify_one();
+        RUNNING.fetch_sub(1, Ordering::Relaxed);
+        if let Some(path) = std::env::var_os("CLUSTER_TEST_TIMES") {
+            let (cpu, elapsed) = (HOSTS_CPU.get().as_secs_f64(), self.since.elapsed().as_secs_f64());
+            let line = format!("{cpu:.1} 0 {elapsed:.1} {}\n", self.test);
+            let file = std::fs::File::options().create(true).append(true).open(path);
+            drop(file.and_then(|mut file| file.write_all(line.as_bytes())));
+        }
     }
 }
 
 /// Blocks until the current test may start hosts. Call it on the test's own thread.
 pub(crate) fn reserve() {
-    thread_local!(static HELD: Permits = acquire());
-    HELD.with(|_| ());
+    ADMISSION.with(|_| ());
 }
 
-fn acquire() -> Permits {
-    let thread = std::thread::current();
-    let test = thread.name().unwrap_or_default();
+/// Adds the CPU time of a host that is about to be killed to the current test's cost.
+pub(crate) fn charge(pid: u32) {
+    HOSTS_CPU.update(|sum| sum + godwit_localcluster::cpu_time(pid).unwrap_or_default());
+}
+
+fn admit() -> Admission {
+    let test = std::thread::current().name().unwrap_or_default().to_owned();
     let is_demanding = DEMANDING.iter().any(|prefix| test.starts_with(prefix));
-    let count = if is_demanding { DEMANDING_PERMITS } else { 1 };
     let _turn = is_demanding.then(|| DEMANDING_QUEUE.lock().unwrap_or_else(PoisonError::into_inner));
     let _next = NEXT.lock().unwrap();
-    let free = RELEASED.wait_while(FREE.lock().unwrap(), |free| *free < count);
-    *free.unwrap() -= count;
-    Permits { count, _turn }
+    while !has_room() {}
+    RUNNING.fetch_add(1, Ordering::Relaxed);
+    Admission {
+        test,
+        since: Instant::now(),
+        _turn,
+    }
+}
+
+/// The pause lets the test that was admitted last start its hosts.
+fn has_room() -> bool {
+    let running = || RUNNING.load(Ordering::Relaxed);
+    if running() < RUNNING_MIN {
+        return true;
+    }
+    std::thread::sleep(PROBE_PAUSE);
+    running() < RUNNING_MAX && probe() <= PROBE_ELAPSED_MAX
+}
+
+/// The time that this thread takes to get [`PROBE_CPU`].
+fn probe() -> Duration {
+    let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+    let (started, enough) = (Instant::now(), used() + PROBE_CPU);
+    while used() < enough {}
+    started.elapsed()
 }
 
 #[test]

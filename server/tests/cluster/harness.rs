@@ -108,7 +108,9 @@ impl Host {
 
     /// SIGKILL.
     pub(crate) fn kill(&mut self) {
-        self.child = None;
+        if let Some(child) = self.child.take() {
+            crate::cpu::charge(child.id());
+        }
     }
 
     /// Any signal, by its name.
@@ -137,8 +139,7 @@ impl Host {
     }
 }
 
-/// A free loopback address, given once. Another process may take it before it is used; then the host says so and the test
-/// fails.
+/// A free loopback address, given once.
 pub(crate) fn free_address() -> String {
     godwit_localcluster::free_address().unwrap()
 }
