@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
+use godwit_localcluster::need;
 use serde_json::Value;
 
 /// The exit code, the report and the plot; `None` on a machine without private namespaces.
 fn wan(flags: &str) -> Option<(Option<i32>, Value, String)> {
-    let probe = godwit_testnet::shell::run("unshare", "-rmn ip tuntap add probe mode tun".split(' '));
-    if let Err(missing) = probe.and(godwit_testnet::compiler()) {
-        godwit_localcluster::skip_test(missing);
+    if need::lacks(&[need::TUN_DEVICES]) {
         return None;
     }
     let directory = tempfile::tempdir().expect("a directory");

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::native::testing::{Folder, Probe, have_compiler};
+use crate::native::testing::{Folder, Probe};
 
 const SIGKILL: i32 = 9;
 
@@ -15,14 +15,11 @@ struct Bench {
 }
 
 impl Bench {
-    fn new() -> Option<Self> {
-        if !have_compiler() {
-            return None;
-        }
+    fn new() -> Self {
         let folder = Folder::new();
         fs::create_dir(folder.path().join("disk")).expect("make a folder");
         let control = FaultControl::open(&folder.path().join("control")).expect("make the control file");
-        Some(Self { folder, control })
+        Self { folder, control }
     }
 
     fn probe(&self) -> Probe {
@@ -44,7 +41,7 @@ impl Bench {
 
 #[test]
 fn without_orders_a_program_is_left_alone() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     assert_eq!(probe.ask("write 0 10 a"), "10");
     assert_eq!(probe.ask("read 0 20"), "10a");
@@ -58,7 +55,7 @@ fn without_orders_a_program_is_left_alone() {
 
 #[test]
 fn a_kill_loses_what_was_not_synced_and_nothing_else() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     bench.hold();
     let mut probe = bench.probe();
     assert_eq!(probe.ask("write 0 5000 a"), "5000");
@@ -82,7 +79,7 @@ fn a_kill_loses_what_was_not_synced_and_nothing_else() {
 
 #[test]
 fn changes_of_length_are_held_too() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     bench.hold();
     let mut probe = bench.probe();
     probe.ask("write 0 3000 a");
@@ -107,7 +104,7 @@ fn changes_of_length_are_held_too() {
 
 #[test]
 fn an_exit_writes_out_and_so_does_the_end_of_holding() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     bench.hold();
     let mut probe = bench.probe();
     probe.ask("write 0 3 a");
@@ -125,7 +122,7 @@ fn an_exit_writes_out_and_so_does_the_end_of_holding() {
 
 #[test]
 fn a_lying_sync_keeps_nothing() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     bench.hold();
     bench.control.set_syncs(Syncs::Lying).expect("lie");
     let mut probe = bench.probe();
@@ -138,8 +135,8 @@ fn a_lying_sync_keeps_nothing() {
 }
 
 /// What a power cut with this seed leaves of eight blocks of four sectors, written over synced ones.
-fn after_cut(seed: u64) -> Option<(Vec<u8>, Counters)> {
-    let bench = Bench::new()?;
+fn after_cut(seed: u64) -> (Vec<u8>, Counters) {
+    let bench = Bench::new();
     bench.hold();
     let mut probe = bench.probe();
     probe.ask("write 0 16384 a");
@@ -149,16 +146,14 @@ fn after_cut(seed: u64) -> Option<(Vec<u8>, Counters)> {
     }
     bench.control.cut_power(CutMoment::Now, seed).expect("cut");
     assert_eq!(probe.wait().signal(), Some(SIGKILL));
-    Some((bench.on_disk(), bench.counters()))
+    (bench.on_disk(), bench.counters())
 }
 
 #[test]
 fn a_power_cut_leaves_writes_whole_torn_or_not_at_all() {
     let (mut whole, mut torn, mut dropped) = (0, 0, 0);
     for seed in 0..10 {
-        let Some((found, counters)) = after_cut(seed) else {
-            return;
-        };
+        let (found, counters) = after_cut(seed);
         assert_eq!(found.len(), 16384);
         let sectors = |block: &[u8]| -> Vec<bool> {
             let new = block
@@ -193,9 +188,8 @@ fn a_power_cut_leaves_writes_whole_torn_or_not_at_all() {
 
 #[test]
 fn a_power_cut_follows_its_seed_and_spares_later_processes() {
-    let Some((first, _)) = after_cut(4) else { return };
-    assert_eq!(Some(first), after_cut(4).map(|(again, _)| again));
-    let Some(bench) = Bench::new() else { return };
+    assert_eq!(after_cut(4).0, after_cut(4).0);
+    let bench = Bench::new();
     bench.control.cut_power(CutMoment::Now, 1).expect("cut");
     let mut probe = bench.probe();
     probe.ask("sleep 50");
@@ -206,7 +200,7 @@ fn a_power_cut_follows_its_seed_and_spares_later_processes() {
 
 #[test]
 fn a_power_cut_can_wait_for_the_next_sync() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     bench.hold();
     let mut probe = bench.probe();
     assert_eq!(probe.ask("size"), "0", "from here on it obeys orders");
@@ -222,7 +216,7 @@ fn a_power_cut_can_wait_for_the_next_sync() {
 
 #[test]
 fn a_sync_fails_once() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     bench.hold();
     let mut probe = bench.probe();
     probe.ask("write 0 4 a");
@@ -240,7 +234,7 @@ fn a_sync_fails_once() {
 
 #[test]
 fn a_failed_sync_may_drop_what_it_was_to_write() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     bench.hold();
     let mut probe = bench.probe();
     probe.ask("write 0 600 a");
@@ -261,7 +255,7 @@ fn a_failed_sync_may_drop_what_it_was_to_write() {
 
 #[test]
 fn writes_fail_as_often_as_ordered() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     bench.control.fail_next_writes(2).expect("order");
     assert_eq!(probe.ask("write 0 4 a"), "EIO");
@@ -273,7 +267,7 @@ fn writes_fail_as_often_as_ordered() {
 
 #[test]
 fn a_full_disk_takes_nothing_until_there_is_room() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     probe.ask("write 0 100 a");
     bench.control.set_space(Space::Full).expect("order");
@@ -290,7 +284,7 @@ fn a_full_disk_takes_nothing_until_there_is_room() {
 
 #[test]
 fn a_sync_takes_as_long_as_ordered() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     bench
         .control
@@ -307,7 +301,7 @@ fn a_sync_takes_as_long_as_ordered() {
 
 #[test]
 fn one_read_in_some_has_one_bit_wrong() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     probe.ask("write 0 1000 a");
     bench.control.flip_one_read_in(4, 7).expect("order");
@@ -321,7 +315,7 @@ fn one_read_in_some_has_one_bit_wrong() {
 
 #[test]
 fn many_threads_see_what_they_wrote() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     assert_eq!(probe.ask("storm 4 300"), "0");
     bench.hold();
@@ -336,7 +330,7 @@ fn many_threads_see_what_they_wrote() {
 
 #[test]
 fn a_file_renamed_over_another_keeps_what_it_holds() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let name = |name: &str| bench.folder.path().join("disk").join(name).display().to_string();
     let mut probe = bench.probe();
     probe.ask("write 0 4 a");
@@ -378,7 +372,7 @@ fn true_wall() -> i64 {
 
 #[test]
 fn the_wall_clock_jumps_both_ways_and_the_monotonic_one_does_not_follow() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     let before = probe.number("mono");
     bench
@@ -403,7 +397,7 @@ fn the_wall_clock_jumps_both_ways_and_the_monotonic_one_does_not_follow() {
 
 #[test]
 fn the_monotonic_clock_jumps_forward_only() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     let before = probe.number("mono");
     bench
@@ -426,7 +420,7 @@ fn the_monotonic_clock_jumps_forward_only() {
 
 #[test]
 fn clocks_and_waits_run_at_the_rate_ordered_without_a_step() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     let mut probe = bench.probe();
     let start = probe.number("mono");
     let true_start = Instant::now();
@@ -462,7 +456,7 @@ fn clocks_and_waits_run_at_the_rate_ordered_without_a_step() {
 
 #[test]
 fn a_wait_notices_that_its_clock_jumped() {
-    let Some(bench) = Bench::new() else { return };
+    let bench = Bench::new();
     // A rate that hardly differs, so that a wait that has begun is counted.
     bench
         .control

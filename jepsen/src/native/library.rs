@@ -17,13 +17,10 @@ pub fn compile_faults(folder: &Path) -> anyhow::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::native::testing::{Folder, have_compiler};
+    use crate::native::testing::Folder;
 
     #[test]
     fn a_source_that_is_wrong_is_refused_with_the_compilers_words() {
-        if !have_compiler() {
-            return;
-        }
         let folder = Folder::new();
         let refused = compile(
             "int main(void) { return nothing; }",
@@ -37,9 +34,6 @@ mod tests {
 
     #[test]
     fn both_tools_compile() {
-        if !have_compiler() {
-            return;
-        }
         let folder = Folder::new();
         let faults = compile_faults(folder.path()).expect("compile");
         let switch = godwit_testnet::compile_switch(folder.path()).expect("compile");

@@ -43,12 +43,14 @@ pub fn library_for(program: &[String], folder: &Path) -> anyhow::Result<PathBuf>
 
 #[cfg(test)]
 mod tests {
+    use godwit_localcluster::need;
+
     use super::*;
-    use crate::native::testing::{Folder, have_compiler};
+    use crate::native::testing::Folder;
 
     #[test]
     fn only_a_program_that_loads_the_library_has_one() {
-        if !have_compiler() {
+        if need::lacks(&[need::STATIC_LIBC]) {
             return;
         }
         let folder = Folder::new();
@@ -64,10 +66,7 @@ mod tests {
             .args([&program, &source])
             .stderr(Stdio::null())
             .status();
-        if !linked.is_ok_and(|status| status.success()) {
-            godwit_localcluster::skip_test("nothing to link statically with");
-            return;
-        }
+        assert!(linked.expect("cc runs").success());
         let other = Folder::new();
         let refused = library_for(&[program.display().to_string()], other.path());
         assert!(refused.expect_err("attached").to_string().contains("statically"));

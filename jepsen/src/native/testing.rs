@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::{env, fs, process};
 
-use super::{Artifact, FaultControl, compile, compile_faults, compiler};
+use super::{Artifact, FaultControl, compile, compile_faults};
 
 const PROBE_SOURCE: &str = include_str!("../../native/tests/probe.c");
 
@@ -32,15 +32,6 @@ impl Drop for Folder {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
-}
-
-/// Whether there is a C compiler; says so when there is none.
-pub(super) fn have_compiler() -> bool {
-    let found = compiler();
-    if let Err(missing) = &found {
-        godwit_localcluster::skip_test(missing);
-    }
-    found.is_ok()
 }
 
 /// The tools and the probe, in a folder of their own.

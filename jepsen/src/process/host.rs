@@ -193,7 +193,7 @@ impl Host {
     /// Sends a signal; false if there is no process.
     pub(super) fn signal(&mut self, signal: Signal) -> anyhow::Result<bool> {
         let Some(pid) = self.pid() else { return Ok(false) };
-        shell::run("kill", [signal.name(), &pid.to_string()])?;
+        shell::kill(signal.name(), pid)?;
         match signal {
             Signal::Stop => self.paused = true,
             Signal::Continue => self.paused = false,

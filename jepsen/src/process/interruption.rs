@@ -97,7 +97,7 @@ mod tests {
     #[tokio::test]
     async fn the_first_interrupt_asks_and_the_second_insists() {
         let interruption = Interruption::listen().unwrap();
-        let interrupt = || shell::run("kill", ["-INT", &std::process::id().to_string()]).unwrap();
+        let interrupt = || shell::kill("-INT", std::process::id()).unwrap();
         interrupt();
         interruption.asked.cancelled().await;
         assert!(!interruption.at_once.is_cancelled());

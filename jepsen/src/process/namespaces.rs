@@ -130,7 +130,7 @@ fn remove(namespace: &str) {
         .split_ascii_whitespace()
         .filter(|pid| *pid != std::process::id().to_string())
     {
-        shell::run("kill", ["-KILL", pid]).ok();
+        shell::kill("-KILL", pid).ok();
     }
     shell::run("ip", ["netns", "del", namespace]).ok();
 }

@@ -72,7 +72,7 @@ fn run_inside(prefix: &str, arguments: impl IntoIterator<Item = OsString>) -> an
                 _ = interrupted.recv() => {}
                 _ = terminated.recv() => {
                     if let Some(pid) = child.id() {
-                        shell::run("kill", ["-TERM", &pid.to_string()]).ok();
+                        shell::kill("-TERM", pid).ok();
                     }
                 }
             }

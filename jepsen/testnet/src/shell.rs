@@ -31,6 +31,12 @@ pub fn run<S: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = S
     printed(&described, output)
 }
 
+/// Sends a signal such as `-TERM` to a process, or to a group if `pid` is negative. It uses the shell's builtin,
+/// because minimal systems have no kill(1).
+pub fn kill(signal: &str, pid: impl std::fmt::Display) -> anyhow::Result<()> {
+    run("sh", ["-c", r#"kill "$0" "$1""#, signal, &pid.to_string()]).map(drop)
+}
+
 /// Runs a program to its end with `input`.
 pub fn run_with_input<S: AsRef<OsStr>>(
     program: &str,

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use godwit_localcluster::need;
 use tempfile::TempDir;
 
 use super::*;
-use crate::{Artifact, compile, compile_switch, compiler};
+use crate::{Artifact, compile, compile_switch};
 
 const TRAFFIC_SOURCE: &str = include_str!("../native/traffic.c");
 
@@ -66,11 +67,6 @@ fn ip(words: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn is_root() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    status.lines().any(|line| line.starts_with("Uid:\t0\t"))
-}
-
 /// What came back of a number of datagrams.
 #[derive(Debug)]
 struct Answers {
@@ -83,12 +79,7 @@ struct Answers {
 
 impl Bench {
     fn new() -> Option<Self> {
-        if let Err(missing) = compiler() {
-            godwit_localcluster::skip_test(missing);
-            return None;
-        }
-        if !is_root() {
-            godwit_localcluster::skip_test("only root can make network namespaces");
+        if need::lacks(&[need::NETWORK_FAULTS]) {
             return None;
         }
         let folder = TempDir::new().expect("a directory");

@@ -69,9 +69,7 @@ fn wait_until(run: &mut Child, mut is_met: impl FnMut() -> bool) {
 
 /// Sends a signal to a process, or to a whole group: then the number is negative.
 fn tell(signal: &str, to: i64) {
-    let mut kill = Command::new("kill");
-    let told = kill.args([signal, "--", &to.to_string()]).status().unwrap();
-    assert!(told.success());
+    godwit_testnet::shell::kill(signal, to).unwrap();
 }
 
 /// Hosts that were left behind would run for ever, so they are ended before the test fails.

@@ -10,7 +10,7 @@ const SOME: [&str; 8] = ["B1", "B9", "B10", "B13", "B14", "B19", "B30", "B81"];
 const SEARCHED: [&str; 9] = ["B50", "B51", "B52", "B53", "B56", "B57", "B58", "B59", "B61"];
 
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn some_seeded_bugs_are_found() {
     let folder = tempfile::tempdir().unwrap();
     let program = Some(env!("CARGO_BIN_EXE_jepsen").into());

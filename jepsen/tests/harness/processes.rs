@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use godwit_localcluster::need;
 use jepsen::process::{
     Cluster, ClusterOptions, Condition, Effect, End, Entry, NetworkKind, both_ways, enter_client_namespace,
 };
@@ -145,6 +146,9 @@ async fn healing_replaces_a_lost_disk_in_a_region_that_a_rule_excludes() {
 /// Runs a copy of this process in the clients' namespace.
 #[test]
 fn hosts_are_hurt_and_healed_in_namespaces() {
+    if need::lacks(&[need::NETWORK_FAULTS]) {
+        return;
+    }
     let name = "processes::hosts_are_hurt_and_healed_in_namespaces";
     // A copy whose filter matches no test succeeds too, so it has to leave a file for its parent.
     let proof = |parent: u32| std::env::temp_dir().join(format!("jepsen-namespaces-passed-{parent}"));
@@ -156,7 +160,7 @@ fn hosts_are_hurt_and_healed_in_namespaces() {
             runtime.block_on(hurt_and_heal(options(&folder, 3, Some(NetworkKind::Namespaces))));
             std::fs::write(proof(std::os::unix::process::parent_id()), "").unwrap();
         }
-        Entry::Refused(reason) => godwit_localcluster::skip_test(reason),
+        Entry::Refused(reason) => panic!("{reason}"),
         Entry::Ended(code) => {
             // Codes have no other comparison.
             assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));

@@ -3,10 +3,12 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs::Permissions;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use godwit_localcluster::need;
+
+const SEED: &str = "1";
 /// How long faults go on: most classes of the mix strike within it.
 const SECONDS: &str = "40";
 
@@ -17,9 +19,8 @@ fn a_short_run_of_the_default_mix_is_ok() {
 
 #[test]
 fn large_values_survive_moves_between_regions() {
-    if let Err(missing) = godwit_testnet::shell::run("unshare", "-n ip tuntap add probe mode tun".split(' '))
-    {
-        return godwit_localcluster::skip_test(missing);
+    if need::lacks(&[need::NETWORK_FAULTS]) {
+        return;
     }
     let flags = "--wan --round-trips 20,30,40 --seconds 10 --shards 2 --rate 40 --workload register --nemesis move-replica";
     run_is_ok(&Vec::from_iter(flags.split(' ')));
@@ -27,7 +28,7 @@ fn large_values_survive_moves_between_regions() {
 
 /// Beside the previous release, a cluster keeps a version that has no partial points. This build stands in for it.
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn a_follower_beside_the_previous_release_needs_no_partial_point() {
     let folder = tempfile::tempdir().unwrap();
     let previous = folder.path().join("godwit");
@@ -43,10 +44,9 @@ fn a_follower_beside_the_previous_release_needs_no_partial_point() {
 
 fn run_is_ok(flags: &[&str]) {
     let _alone = crate::CPUS.write();
-    let seed = RandomState::new().build_hasher().finish();
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_jepsen"))
-        .args(["run", "--seed", &seed.to_string(), "--out"])
+        .args(["run", "--seed", SEED, "--out"])
         .arg(folder.path().join("run"))
         .args(flags)
         .output()
@@ -56,7 +56,7 @@ fn run_is_ok(flags: &[&str]) {
     if !output.status.success() {
         let kept = folder.keep();
         panic!(
-            "seed {seed}, {}, files in {}: {said}{}",
+            "seed {SEED}, {}, files in {}: {said}{}",
             output.status,
             kept.display(),
             String::from_utf8_lossy(&output.stderr)

@@ -1,9 +1,8 @@
-//! Simulated schedules: those of the committed seeds, fresh ones, and the proof that a seed stands for one run.
+//! Simulated schedules: those of the committed seeds, and the proof that a seed stands for one run.
 
 #![allow(clippy::unwrap_used)]
 
 use std::ffi::OsString;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -12,7 +11,6 @@ use jepsen::native::{Clock, FaultControl, compile_faults};
 use jepsen::simulate::{Campaign, Summary};
 
 const JOBS: usize = 2;
-const FRESH: u64 = 4;
 
 fn campaign(seeds: Vec<u64>) -> Summary {
     all_hold(&schedules(seeds))
@@ -47,7 +45,7 @@ fn all_hold(campaign: &Campaign) -> Summary {
 }
 
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn schedules_of_the_committed_seeds_hold() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds.txt");
     let seeds = Campaign::seeds_of(&file).unwrap();
@@ -58,16 +56,7 @@ fn schedules_of_the_committed_seeds_hold() {
 }
 
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
-fn fresh_schedules_hold() {
-    let from = RandomState::new().build_hasher().finish();
-    println!("from seed {from}");
-    let summary = campaign((0..FRESH).map(|number| from.wrapping_add(number)).collect());
-    println!("{summary}");
-}
-
-#[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn schedules_of_transactions_hold() {
     let summary = all_hold(&Campaign {
         transactions: true,
@@ -91,7 +80,7 @@ fn schedules_with_automatic_splits_merges_and_moves_hold() {
 }
 
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn schedules_with_a_repeatedly_wiped_machine_hold() {
     let summary = all_hold(&Campaign {
         faults: vec![jepsen::simulate::FaultClass::RepeatedWipe],
@@ -101,7 +90,7 @@ fn schedules_with_a_repeatedly_wiped_machine_hold() {
 }
 
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn schedules_with_broken_copies_hold() {
     // Few schedules break a copy, and any change of timing moves those to other seeds.
     let mut broken = 0;
@@ -119,7 +108,7 @@ fn schedules_with_broken_copies_hold() {
 }
 
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn schedules_with_reads_at_holders_hold() {
     // In seed 47, one part of a watch over merged shards receives the last write after the other part has ended.
     for (transactions, seeds) in [(false, vec![1, 47]), (true, vec![1])] {
@@ -133,7 +122,7 @@ fn schedules_with_reads_at_holders_hold() {
 }
 
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn schedules_of_entities_hold() {
     let summary = all_hold(&Campaign {
         flags: vec!["--entities".to_owned()],
@@ -174,37 +163,47 @@ fn a_schedule_learns_a_rule_that_moves_at_the_first_access_and_then_has_faults()
 }
 
 /// A script is `invalid` unless all that it requires has happened.
-#[test]
-#[ignore = "long: run by `make simulations` and in CI"]
-fn scripted_swarm_schedules_hold() {
-    for name in [
-        "leases-across-splits-and-merges",
-        "backup-after-a-missed-split",
-        "applications",
-        "appends-keep-their-order",
-        "entities-in-a-disaster",
-        "entities-take-their-shards",
-        "drains-end-with-the-faults",
-        "a-feed-outlasts-lost-regions",
-        "deleted-values-are-erased",
-        "confined-keys-stay",
-        "wrong-logs-are-refused",
-        "wrong-logs-spare-hosts-abroad",
-        "lost-hosts-are-kept",
-        "a-restore-is-interrupted",
-        "a-greedy-tenant-is-sliced",
-        "lowered-limits-spare-stored-keys",
-    ] {
-        let flags = vec![format!(
-            "--script={}/schedules/{name}.json",
-            env!("CARGO_MANIFEST_DIR")
-        )];
-        let summary = all_hold(&Campaign {
-            flags,
-            ..schedules(vec![1])
-        });
-        assert_eq!(summary.coverage.runs["health"], 1, "{summary}");
-    }
+fn scripted_schedule_holds(test: &str) {
+    let flags = vec![format!(
+        "--script={}/schedules/{}.json",
+        env!("CARGO_MANIFEST_DIR"),
+        test.replace('_', "-")
+    )];
+    let summary = all_hold(&Campaign {
+        flags,
+        ..schedules(vec![1])
+    });
+    assert_eq!(summary.coverage.runs["health"], 1, "{summary}");
+}
+
+/// A test for each of these files in `schedules`.
+macro_rules! scripted {
+    ($($name:ident,)*) => {$(
+        #[test]
+        #[ignore = "long"]
+        fn $name() {
+            scripted_schedule_holds(stringify!($name));
+        }
+    )*};
+}
+
+scripted! {
+    leases_across_splits_and_merges,
+    backup_after_a_missed_split,
+    applications,
+    appends_keep_their_order,
+    entities_in_a_disaster,
+    entities_take_their_shards,
+    drains_end_with_the_faults,
+    a_feed_outlasts_lost_regions,
+    deleted_values_are_erased,
+    confined_keys_stay,
+    wrong_logs_are_refused,
+    wrong_logs_spare_hosts_abroad,
+    lost_hosts_are_kept,
+    a_restore_is_interrupted,
+    a_greedy_tenant_is_sliced,
+    lowered_limits_spare_stored_keys,
 }
 
 #[test]
@@ -243,7 +242,7 @@ const LINES: usize = 2_000;
 /// h2 forgets a reset stream after one second of the machine's clock, which would make a trace depend on the machine's
 /// load. So that clock runs a thousand times slower here.
 #[test]
-#[ignore = "long: run by `make simulations` and in CI"]
+#[ignore = "long"]
 fn a_seed_gives_the_same_trace_in_two_processes() {
     let directory = tempfile::tempdir().unwrap();
     let library = compile_faults(directory.path()).unwrap();

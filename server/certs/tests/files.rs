@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use godwit_certs::{Authority, Existing, Subject};
+use godwit_localcluster::need;
 use godwit_tls::rustls::{ClientConnection, Connection, ServerConnection};
 use godwit_tls::{CertsDir, Credentials, Files, KeyPairFiles, read_certificates};
 use proptest::test_runner::TestRunner;
@@ -97,8 +98,8 @@ fn files_are_read_as_editors_save_them_and_damage_is_noticed() {
 
 #[test]
 fn openssl_and_godwit_use_each_others_certificates() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        return godwit_localcluster::skip_test("openssl is not installed");
+    if need::lacks(&[need::OPENSSL]) {
+        return;
     }
     let scratch = tempfile::tempdir().unwrap();
     let directory = CertsDir(scratch.path().to_owned());

@@ -9,8 +9,8 @@ mod certificates;
 mod cluster;
 mod cpu;
 mod host;
+pub mod need;
 mod process;
-mod skip;
 
 pub use address::{NoFreePort, free_address};
 pub use certificates::Certificates;
@@ -18,4 +18,3 @@ pub use cluster::{ClusterError, LocalCluster};
 pub use cpu::cpu_time;
 pub use host::HostSpec;
 pub use process::{Process, ProcessError};
-pub use skip::skip_test;

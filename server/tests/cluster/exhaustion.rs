@@ -11,6 +11,7 @@ use client::proto::{
 };
 use client::{Client, KeyRange, WatchOptions};
 use godwit_etcd::Endpoint;
+use godwit_localcluster::need;
 use prost::Message;
 
 use super::harness::{Cluster, PATIENCE, admin, eventually, free_address, until, wait_for_no_alarms};
@@ -287,6 +288,9 @@ async fn a_shard_is_split_before_its_keys_fill_the_memory() {
 
 /// One host, not started yet, with its WAL on a private volume of 16 MiB; and the mount point.
 fn with_small_wal_volume() -> Option<(Cluster, PathBuf)> {
+    if need::lacks(&[need::MOUNT_NAMESPACES]) {
+        return None;
+    }
     let mut cluster = Cluster::processes(1);
     let wal = cluster.hosts[0].folder.join("data/log");
     std::fs::create_dir_all(&wal).unwrap();
@@ -294,15 +298,6 @@ fn with_small_wal_volume() -> Option<(Cluster, PathBuf)> {
         "unshare -rm sh -c 'mount -t tmpfs -o size=16m none {} && exec \"$@\"' sh",
         wal.display()
     );
-    if !Command::new("sh")
-        .args(["-c", &format!("{mounted} true")])
-        .status()
-        .unwrap()
-        .success()
-    {
-        godwit_localcluster::skip_test("this machine allows no mount namespace");
-        return None;
-    }
     cluster.hosts[0].wrap(&format!("exec {mounted}"));
     // A hibernating replica would trim its whole log.
     let settings = [

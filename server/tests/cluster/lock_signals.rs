@@ -1,5 +1,7 @@
 //! The command of `godwit lock` never runs without the lock, whichever signal `godwit` gets.
 
+use godwit_localcluster::need;
+
 use crate::command_line::one_host;
 
 /// `start` runs a service below a shell and under the lock, and `is_held` asks for that lock.
@@ -77,6 +79,9 @@ async fn a_service_in_another_process_group_keeps_the_lock_until_it_ends() {
 
 #[tokio::test]
 async fn in_a_terminal_a_signal_reaches_the_service_too() {
+    if need::lacks(&[need::SCRIPT]) {
+        return;
+    }
     let (_cluster, sh) = one_host().await;
     let script = r#"
     export G

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use client::proto::MoveHomeRequest;
+use godwit_localcluster::need;
 use serde_json::Value;
 
 use super::harness::{
@@ -298,14 +299,6 @@ impl Drop for Prometheus {
     }
 }
 
-/// A program of the package `prometheus`, in the folder that `PROMETHEUS_BIN` names or in the search path.
-fn program(name: &str) -> Command {
-    match std::env::var_os("PROMETHEUS_BIN") {
-        Some(folder) => Command::new(Path::new(&folder).join(name)),
-        None => Command::new(name),
-    }
-}
-
 fn query(prometheus: &str, path: &str) -> Result<Value, String> {
     let (_, _, body) = ask(prometheus, "GET", path).map_err(|e| e.to_string())?;
     serde_json::from_str(&body).map_err(|e| format!("{e}: {body}"))
@@ -318,17 +311,15 @@ fn percent(text: &str) -> String {
 /// The rules load, every rule and every query of the dashboard is evaluated, and what a host tells is well-formed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_real_prometheus_takes_the_rules_and_the_metrics() {
-    for name in ["prometheus", "promtool"] {
-        if let Err(error) = program(name).arg("--version").output() {
-            return godwit_localcluster::skip_test(format!("cannot run {name}: {error}"));
-        }
+    if need::lacks(&[need::PROMETHEUS]) {
+        return;
     }
     let (mut cluster, monitors) = hosts();
     cluster.init(SHARDS).await;
     cluster.wait_until_settled(SHARDS as usize).await;
     let client = cluster.client().await;
     let (_, text) = get(&monitors[0], "/metrics");
-    let mut lint = program("promtool")
+    let mut lint = Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -353,7 +344,7 @@ async fn a_real_prometheus_takes_the_rules_and_the_metrics() {
     );
     std::fs::write(&config, text).unwrap();
     let listen = free_address();
-    let prometheus = program("prometheus")
+    let prometheus = Command::new("prometheus")
         .arg(format!("--config.file={}", config.display()))
         .arg(format!(
             "--storage.tsdb.path={}",
@@ -396,7 +387,7 @@ async fn a_real_prometheus_takes_the_rules_and_the_metrics() {
     assert!(firing.is_empty(), "of a sound cluster: {firing:?}");
 
     assert!(
-        program("promtool")
+        Command::new("promtool")
             .args(["check", "rules"])
             .arg(rules)
             .status()
@@ -404,10 +395,15 @@ async fn a_real_prometheus_takes_the_rules_and_the_metrics() {
             .success()
     );
     cluster.hosts[1..].iter_mut().for_each(|host| host.kill());
-    // The rules wait a minute.
-    tokio::time::sleep(PATIENCE).await;
+    let loaded = query(&listen, "/api/v1/rules").unwrap();
+    let loaded = loaded["data"]["groups"][0]["rules"].as_array().unwrap();
     for alert in ["GodwitNoController", "GodwitShardsWithoutLeader"] {
-        let asked = percent(&format!("ALERTS{{alertname='{alert}',alertstate='firing'}}"));
+        // Prometheus fires an alert that has been pending for this many seconds.
+        let rule = loaded.iter().find(|rule| rule["name"] == alert).unwrap();
+        assert_eq!(rule["duration"], 60, "{rule}");
+        let asked = percent(&format!(
+            "count_over_time(ALERTS{{alertname='{alert}'}}[1m]) >= 5"
+        ));
         eventually(alert, || async {
             let answer = query(&listen, &format!("/api/v1/query?query={asked}"))?;
             answer["data"]["result"]

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
+use godwit_localcluster::need;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -31,8 +32,11 @@ pub(super) struct Browser {
 }
 
 impl Browser {
-    /// `None` if `chromedriver` is not on the path.
+    /// `None` if the test is skipped.
     pub(super) async fn start() -> Option<Self> {
+        if need::lacks(&[need::BROWSER]) {
+            return None;
+        }
         let (address, profile) = (free_address(), tempfile::tempdir().unwrap());
         let mut command = Command::new("chromedriver");
         command
@@ -43,7 +47,7 @@ impl Browser {
             .stderr(Stdio::null())
             .process_group(0)
             .spawn()
-            .ok()?;
+            .unwrap();
         let mut browser = Self {
             driver,
             address,

@@ -16,7 +16,7 @@ const ENTER: char = '\u{e007}';
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_follows_a_move_and_the_loss_of_hosts() {
     let Some(browser) = Browser::start().await else {
-        return godwit_localcluster::skip_test("chromedriver is not installed");
+        return;
     };
     let (mut cluster, address) = (Cluster::processes(3), free_address());
     cluster.hosts[0]

@@ -3,7 +3,9 @@
 
 use std::cell::RefCell;
 
-use super::support::{Background, directory, has_program, manifests};
+use godwit_localcluster::need;
+
+use super::support::{Background, directory, manifests};
 use crate::harness::{Cluster, eventually, free_address, until};
 use crate::monitoring::{names_in, samples};
 use crate::restores::one_host;
@@ -145,7 +147,7 @@ async fn one_of_two_followers_ends_and_only_expired_chains_are_pruned() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_encrypted_chain_needs_its_key_and_every_byte() {
-    if !has_program("age", "--version") {
+    if need::lacks(&[need::AGE]) {
         return;
     }
     let (cluster, sh) = one_host().await;
@@ -223,7 +225,7 @@ async fn a_long_encrypted_chain_needs_its_key_and_every_byte() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_passphrase_of_an_ssh_key_is_asked_for_once() {
-    if !has_program("age", "--version") || !has_program("ssh-keygen", "-?") {
+    if need::lacks(&[need::AGE, need::SSH_KEYGEN]) {
         return;
     }
     let (_cluster, sh) = one_host().await;

@@ -1,16 +1,15 @@
 //! A real S3 server, SeaweedFS, on free loopback ports, and a proxy before it that injects faults.
 
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
+use godwit_localcluster::need;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::support::has_program;
 use crate::command_line::Shell;
 use crate::harness::free_address;
 
@@ -51,19 +50,15 @@ pub(super) struct S3 {
     _directory: TempDir,
 }
 
-/// Where `.ci/run` installs it, or else in the search path.
-fn weed() -> PathBuf {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("tools/s3/bin/weed");
-    if target.exists() { target } else { "weed".into() }
-}
-
 impl S3 {
     /// `None` if the test is skipped.
     pub(super) async fn start(sh: &Shell) -> Option<Self> {
-        has_program(weed(), "version").then_some(())?;
+        if need::lacks(&[need::S3]) {
+            return None;
+        }
         let (directory, address) = (tempfile::tempdir().unwrap(), free_address());
         let (ip, port) = address.rsplit_once(':').unwrap();
-        let mut command = Command::new(weed());
+        let mut command = Command::new("weed");
         command.args([
             "server",
             "-dir=.",
@@ -87,6 +82,7 @@ impl S3 {
         }
         command
             .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap())
             .envs(CREDENTIALS)
             .env("TMPDIR", directory.path())
             .current_dir(&directory);

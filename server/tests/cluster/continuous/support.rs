@@ -76,8 +76,8 @@ impl Background {
     }
 
     fn signal(&self, name: &str) {
-        let sent = Command::new("kill")
-            .args(["-s", name, &self.child.id().to_string()])
+        let sent = Command::new("sh")
+            .args(["-c", "kill -s $0 $1", name, &self.child.id().to_string()])
             .status();
         assert!(sent.unwrap().success());
     }
@@ -125,14 +125,4 @@ pub(crate) fn manifests(repository: &Path) -> Vec<Value> {
     let manifest =
         |path| serde_json::from_slice::<Value>(&std::fs::read(path).unwrap()).unwrap()["manifest"].take();
     Vec::from_iter(paths.into_iter().map(manifest))
-}
-
-/// Whether a program is installed. Without it, the test is skipped.
-pub(crate) fn has_program(program: impl AsRef<Path>, argument: &str) -> bool {
-    let program = program.as_ref();
-    let ran = Command::new(program).arg(argument).output();
-    ran.inspect_err(|error| {
-        godwit_localcluster::skip_test(format!("cannot run {}: {error}", program.display()))
-    })
-    .is_ok()
 }

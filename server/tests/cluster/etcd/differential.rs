@@ -8,6 +8,7 @@ use std::process::Command;
 
 use godwit_etcd::{Client, Endpoint, Rpc, pb};
 use godwit_localcluster::Process;
+use godwit_localcluster::need;
 use prost::Message;
 
 use super::random::Random;
@@ -138,9 +139,10 @@ async fn random_requests_get_the_recorded_responses_and_survive_a_restart() {
 
 #[tokio::test]
 async fn random_requests_get_the_responses_of_a_running_etcd() {
-    let Ok(program) = std::env::var("ETCD") else {
-        return godwit_localcluster::skip_test("set ETCD to the path of etcd 3.5");
-    };
+    if need::lacks(&[need::ETCD]) {
+        return;
+    }
+    let program = std::env::var("ETCD").unwrap();
     let served = Served::start(3, &["checkpoint.interval_ms=200"]).await;
     for seed in 0..std::env::var("ETCD_SEEDS").map_or(2, |seeds| seeds.parse().unwrap()) {
         let (directory, address) = (tempfile::tempdir().unwrap(), free_address());
@@ -176,9 +178,10 @@ async fn random_requests_get_the_responses_of_a_running_etcd() {
 async fn a_restored_etcd_hides_no_deletion_from_a_watch() {
     use pb::request_op::Request::{RequestDeleteRange, RequestPut};
 
-    let Ok(program) = std::env::var("ETCD") else {
-        return godwit_localcluster::skip_test("set ETCD to the path of etcd 3.5, beside etcdutl");
-    };
+    if need::lacks(&[need::ETCD]) {
+        return;
+    }
+    let program = std::env::var("ETCD").unwrap();
     let served = Served::start(1, &[]).await;
     let ours = served.client(0);
     let delete = op(RequestDeleteRange(pb::DeleteRangeRequest {

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use godwit_localcluster::need;
 use http_body_util::BodyExt;
 
 use super::support::store;
@@ -13,17 +14,6 @@ async fn one_host() -> (Cluster, String) {
     store(&cluster, 0).await;
     let address = cluster.hosts[0].address.clone();
     (cluster, address)
-}
-
-fn is_installed(program: &str, arguments: &[&str]) -> bool {
-    let works = Command::new(program)
-        .args(arguments)
-        .output()
-        .is_ok_and(|output| output.status.success());
-    if !works {
-        godwit_localcluster::skip_test(format!("{program} {arguments:?} fails"));
-    }
-    works
 }
 
 fn output(command: &mut Command) -> String {
@@ -76,7 +66,7 @@ async fn json_works_over_http_1_but_not_from_web_pages() {
 
 #[tokio::test]
 async fn grpcurl_needs_no_proto_file() {
-    if !is_installed("grpcurl", &["-version"]) {
+    if need::lacks(&[need::GRPCURL]) {
         return;
     }
     let (_cluster, address) = one_host().await;
@@ -98,7 +88,7 @@ async fn grpcurl_needs_no_proto_file() {
 
 #[tokio::test]
 async fn the_python_example_runs() {
-    if !is_installed("python3", &["-c", "import grpc_tools, mypy_protobuf"]) {
+    if need::lacks(&[need::PYTHON_GRPC]) {
         return;
     }
     let ((_cluster, address), stubs) = (one_host().await, tempfile::tempdir().unwrap());
@@ -115,7 +105,7 @@ async fn the_python_example_runs() {
 
 #[tokio::test]
 async fn the_guide_s_json_example_prints_what_it_shows() {
-    if !is_installed("node", &["-e", "fetch"]) {
+    if need::lacks(&[need::NODE]) {
         return;
     }
     let guide = std::fs::read_to_string("../docs/guide/grpc.md").unwrap();

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
+use godwit_localcluster::need;
+
 use super::support::Secure;
 use crate::harness::{Cluster, eventually, free_address, godwit, write_all};
 
-/// In a network namespace of its own, where the address 192.0.2.1 exists. `None` if the machine has none to give.
-fn in_namespace(script: &str) -> Option<String> {
+/// In a network namespace of its own, where the address 192.0.2.1 exists.
+fn in_namespace(script: &str) -> String {
     let set_up = "ip link set lo up && ip addr add 192.0.2.1 dev lo";
-    let probe = Command::new("unshare").args(["-rn", "sh", "-c", set_up]).output();
-    probe.ok().filter(|probe| probe.status.success())?;
     let secure = Secure::describe(1);
     secure.ok("cert create-host open 192.0.2.1");
     let functions = r#"
@@ -24,11 +24,14 @@ fn in_namespace(script: &str) -> Option<String> {
         .current_dir(&secure.certs.0)
         .output()
         .unwrap();
-    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[test]
 fn a_listener_beyond_loopback_needs_certificates_or_the_flag() {
+    if need::lacks(&[need::NETWORK_NAMESPACES]) {
+        return;
+    }
     let script = r#"
         refused() { timeout 20 "$G" serve --data-dir data "$@" 2>&1 | grep -e --certs-dir | grep -c -e --insecure; }
         serve --insecure
@@ -47,9 +50,7 @@ fn a_listener_beyond_loopback_needs_certificates_or_the_flag() {
         within "$G" --certs-dir . security mode require
         within is_closed
         echo done"#;
-    if let Some(said) = in_namespace(script) {
-        assert_eq!(said, "0\n1\n1\n1\n1\ndone\n");
-    }
+    assert_eq!(in_namespace(script), "0\n1\n1\n1\n1\ndone\n");
 }
 
 /// The address is reserved for documentation, so no machine could bind it.
