@@ -1,20 +1,15 @@
 # `make verify` never writes; `make fix` does.
 
-.PHONY: verify simulations fix reference dist image crates fuzz etcd-checks semver compat
+.PHONY: verify fix reference dist image crates fuzz etcd-checks semver compat
 
 CARGO_TARGET_DIR ?= target
 
 verify:
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	./run-tests --locked
-	$(MAKE) simulations
+	./run-tests --long --locked
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 	cargo deny check bans licenses sources
-
-# The long simulations and the seeded bugs. --workspace reuses the build of `cargo test --workspace`.
-simulations:
-	cargo test --locked --workspace --test harness -- --ignored --test-threads 2
 
 fix:
 	cargo fmt --all
