@@ -61,7 +61,7 @@ async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box
     if addresses.is_empty() {
         return Ok(cli);
     }
-    let ids = Box::pin(verbs::host_ids(&cli.connect, addresses)).await?;
+    let ids = Box::pin(verbs::host_ids(&cli, addresses)).await?;
     names.ids().extend(ids);
     Ok(parse()?)
 }

@@ -3,12 +3,14 @@
 //! A call that only looks is asked of one endpoint after another until one answers. A call that changes something
 //! goes to the next endpoint only while it is certain that it had no effect; once it may have been received, a lost
 //! connection is reported as [`AdminError::UnknownOutcome`], because asking again could do it twice.
+//!
+//! A host without a quorum of the placement group marks its answers as stale: see [`StaleAnswers`].
 
 use std::{
     collections::VecDeque,
     error::Error,
     future::Future,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -48,18 +50,42 @@ type Rpc<'a> = BoxFuture<'a, Result<MetadataMap, Status>>;
 pub struct AdminClient {
     pub(crate) shared: Arc<Shared>,
     on_stale: Option<StaleObserver>,
+    stale_answers: StaleAnswers,
+}
+
+/// What a call that reads the cluster's state does with the answer of a host that has no quorum of the placement group.
+///
+/// It does not apply to the reply to a change, which may have taken effect, nor to what one named host says of itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StaleAnswers {
+    /// Returns it, and tells the observer of [`AdminClient::on_stale`]. For callers that only display it.
+    Accept,
+    /// Asks all endpoints again until the deadline, and then fails with [`AdminError::Stale`]. For callers that decide
+    /// from it.
+    Refuse,
 }
 
 type StaleObserver = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// One of several endpoints that does not answer a ping in this time is asked last.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Before the endpoints are asked again for an answer that is not stale.
+const STALE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether a call may be repeated when its outcome is not known.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     Looks,
     Changes,
+    /// Acts, and does no harm when it is repeated.
+    Idempotent,
+}
+
+/// Whether a host has marked its answer as stale.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Freshness {
+    Current,
+    Stale,
 }
 
 impl crate::Client {
@@ -88,11 +114,19 @@ impl AdminClient {
         Ok(Self {
             shared: Shared::new(config),
             on_stale: None,
+            stale_answers: StaleAnswers::Accept,
         })
     }
 
-    /// Calls `observer` with the endpoint whenever an answer may be out of date, because its host is cut off from
-    /// the placement group's quorum.
+    /// Chooses what becomes of stale answers. A new client accepts them.
+    #[must_use]
+    pub fn with_stale_answers(mut self, stale_answers: StaleAnswers) -> Self {
+        self.stale_answers = stale_answers;
+        self
+    }
+
+    /// Calls `observer` with the endpoint whenever a call returns an answer that may be out of date, because its host
+    /// is cut off from the placement group's quorum.
     #[must_use]
     pub fn on_stale(mut self, observer: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.on_stale = Some(Arc::new(observer));
@@ -467,10 +501,29 @@ impl AdminClient {
         R: Send + Sync,
         F: Future<Output = Result<Response<R>, Status>> + Send,
     {
-        let reply = OnceLock::new();
+        let reply = Mutex::new(None);
         let start = |channel| keep_reply(ask(channel, request.clone()), &reply);
-        self.try_endpoints(limit, effect, &start).await?;
-        Ok(reply.into_inner().expect("a call that succeeds has a reply"))
+        self.try_until_current(limit, effect, &start).await?;
+        Ok(kept_reply(reply))
+    }
+
+    /// Outlasts an election, during which every host's answers may be stale.
+    fn try_until_current<'a, 'call: 'a>(
+        &'a self,
+        limit: Duration,
+        effect: Effect,
+        start: &'a (dyn Fn(Channel) -> Rpc<'call> + Sync),
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
+        Box::pin(async move {
+            let clock = &self.shared.config.clock;
+            let ends = clock.now().saturating_add(self.shared.config.deadline);
+            loop {
+                match self.try_endpoints(limit, effect, start).await {
+                    Err(AdminError::Stale { .. }) if clock.now() < ends => clock.sleep(STALE_PAUSE).await,
+                    outcome => return outcome,
+                }
+            }
+        })
     }
 
     fn try_endpoints<'a, 'call: 'a>(
@@ -480,7 +533,8 @@ impl AdminClient {
         start: &'a (dyn Fn(Channel) -> Rpc<'call> + Sync),
     ) -> BoxFuture<'a, Result<(), AdminError>> {
         Box::pin(async move {
-            let mut cause = String::new();
+            let refuses_stale = effect == Effect::Looks && self.stale_answers == StaleAnswers::Refuse;
+            let (mut cause, mut refused) = (String::new(), None);
             let mut endpoints: VecDeque<&String> = self.shared.config.endpoints.iter().collect();
             let mut unpinged = endpoints.len();
             while let Some(endpoint) = endpoints.pop_front() {
@@ -512,13 +566,26 @@ impl AdminClient {
                     Err(error) => Err(error),
                 };
                 match answer {
-                    Ok(()) => return Ok(()),
+                    Ok(Freshness::Stale) if refuses_stale => refused = Some(endpoint.clone()),
+                    Ok(freshness) => {
+                        self.observe(endpoint, freshness);
+                        return Ok(());
+                    }
                     Err(AdminError::Unreachable { cause: next }) => cause = next,
                     Err(error) => return Err(error),
                 }
             }
-            Err(AdminError::Unreachable { cause })
+            Err(match refused {
+                Some(endpoint) => AdminError::Stale { endpoint },
+                None => AdminError::Unreachable { cause },
+            })
         })
+    }
+
+    fn observe(&self, endpoint: &str, freshness: Freshness) {
+        if let (Some(observer), Freshness::Stale) = (&self.on_stale, freshness) {
+            observer(endpoint);
+        }
     }
 
     /// `Unreachable`: the next endpoint may be asked.
@@ -549,11 +616,13 @@ impl AdminClient {
         F: Future<Output = Result<Response<R>, Status>> + Send,
     {
         let channel = self.connect(endpoint, Relaying::Allowed).await?;
-        let reply = OnceLock::new();
+        let reply = Mutex::new(None);
         let call = keep_reply(ask(channel.clone()), &reply);
-        self.wait_for_answer(endpoint, channel, limit, effect, call)
+        let freshness = self
+            .wait_for_answer(endpoint, channel, limit, effect, call)
             .await?;
-        Ok(reply.into_inner().expect("a call that succeeds has a reply"))
+        self.observe(endpoint, freshness);
+        Ok(kept_reply(reply))
     }
 
     fn connect<'f>(
@@ -603,7 +672,7 @@ impl AdminClient {
         limit: Duration,
         effect: Effect,
         call: Rpc<'f>,
-    ) -> BoxFuture<'f, Result<(), AdminError>> {
+    ) -> BoxFuture<'f, Result<Freshness, AdminError>> {
         Box::pin(async move {
             let mut in_flight = Effect::Looks;
             let checked_call = async {
@@ -613,14 +682,8 @@ impl AdminClient {
             };
             let answer = within(&self.shared.config.clock, limit, checked_call).await;
             match answer {
-                Ok(Ok(metadata)) => {
-                    if let Some(observer) = &self.on_stale
-                        && metadata.contains_key(Self::STALE_METADATA)
-                    {
-                        observer(endpoint);
-                    }
-                    Ok(())
-                }
+                Ok(Ok(metadata)) if metadata.contains_key(Self::STALE_METADATA) => Ok(Freshness::Stale),
+                Ok(Ok(_)) => Ok(Freshness::Current),
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(lost(
                     in_flight,
@@ -639,15 +702,21 @@ impl std::fmt::Debug for AdminClient {
     }
 }
 
+/// Replaces an earlier reply, which was refused as stale.
 fn keep_reply<'a, R: Send + Sync>(
     call: impl Future<Output = Result<Response<R>, Status>> + Send + 'a,
-    reply: &'a OnceLock<R>,
+    reply: &'a Mutex<Option<R>>,
 ) -> Rpc<'a> {
     Box::pin(async move {
         let (metadata, message, _) = call.await?.into_parts();
-        reply.get_or_init(|| message);
+        *reply.lock().unwrap_or_else(PoisonError::into_inner) = Some(message);
         Ok(metadata)
     })
+}
+
+fn kept_reply<R>(reply: Mutex<Option<R>>) -> R {
+    let kept = reply.into_inner().unwrap_or_else(PoisonError::into_inner);
+    kept.expect("a call that succeeds has a reply")
 }
 
 /// A status that a host sent is its word; one that the connection made up leaves the outcome open.
@@ -672,7 +741,7 @@ fn failure_of(endpoint: &str, effect: Effect, status: &Status) -> AdminError {
 
 fn lost(effect: Effect, cause: String) -> AdminError {
     match effect {
-        Effect::Looks => AdminError::Unreachable { cause },
+        Effect::Looks | Effect::Idempotent => AdminError::Unreachable { cause },
         Effect::Changes => AdminError::UnknownOutcome { cause },
     }
 }

@@ -57,7 +57,7 @@ impl AdminClient {
             Stub::new(channel).end_restore(request).await
         };
         // It can be repeated at another host.
-        self.call_service(TIMEOUT, Effect::Looks, request, ask)
+        self.call_service(TIMEOUT, Effect::Idempotent, request, ask)
             .await
             .map(drop)
     }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::admin::{AdminClient, Effect};
+use crate::admin::{AdminClient, Effect, StaleAnswers};
 use crate::error::AdminError;
 use crate::placement_admin::Stub;
 use crate::proto::confinement_request::Keys;
 use crate::proto::{ChangeRulesReply, ConfinementReply, ConfinementRequest, SetPrefixRuleRequest};
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// For how long a wait outlasts a cluster that does not answer.
+/// For how long a wait outlasts a cluster that does not answer, or has no quorum.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The keys whose rules are waited for.
@@ -68,15 +68,17 @@ impl AdminClient {
 
     /// Waits until no host outside the regions of their rules gets the keys' values any more. The keys are served
     /// meanwhile. It has no deadline, since copies take as long as they take; dropping it stops nothing in the cluster.
+    /// It takes no stale answer, which may be of earlier rules.
     pub async fn wait_until_confined(
         &self,
         keys: Confined,
         mut progress: impl FnMut(&ConfinementReply),
     ) -> Result<(), ConfineError> {
         let clock = &self.shared.config.clock;
+        let current = self.clone().with_stale_answers(StaleAnswers::Refuse);
         let mut answered = clock.now();
         loop {
-            match self.confinement(&keys).await {
+            match current.confinement(&keys).await {
                 Ok(reply) if reply.holds => return Ok(()),
                 Ok(reply) if reply.unmeetable.is_empty() => {
                     answered = clock.now();
@@ -87,8 +89,11 @@ impl AdminClient {
                         reason: reply.unmeetable,
                     });
                 }
-                Err(AdminError::Unreachable { .. } | AdminError::UnknownOutcome { .. })
-                    if clock.now() < answered + SILENCE_MAX => {}
+                Err(
+                    AdminError::Unreachable { .. }
+                    | AdminError::UnknownOutcome { .. }
+                    | AdminError::Stale { .. },
+                ) if clock.now() < answered + SILENCE_MAX => {}
                 Err(error) => return Err(error.into()),
             }
             clock.sleep(POLL_PAUSE).await;

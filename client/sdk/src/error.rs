@@ -277,6 +277,13 @@ pub enum AdminError {
         /// What was not understood.
         message: String,
     },
+    /// Only hosts without a quorum of the placement group answered, and the client
+    /// [refuses](crate::StaleAnswers::Refuse) such answers. The call had no effect.
+    #[error("{endpoint} has no quorum of the placement group, and a stale answer cannot be relied on")]
+    Stale {
+        /// The last of them.
+        endpoint: String,
+    },
 }
 
 /// How an operation ended without an answer; becomes the public error of its family.

@@ -74,7 +74,7 @@ mod txn;
 mod watch;
 
 pub use add::Added;
-pub use admin::AdminClient;
+pub use admin::{AdminClient, StaleAnswers};
 pub use alarms::Alarms;
 pub use append::PendingKey;
 pub use client::{Client, Location};

@@ -176,7 +176,7 @@ impl AdminClient {
     pub async fn erase(&self, id: u64) -> Result<EraseReply, AdminError> {
         let ask = |channel, request: EraseRequest| async move { Stub::new(channel).erase(request).await };
         let (limit, request) = (self.shared.config.deadline, EraseRequest { id });
-        let mut reply: EraseReply = self.call_service(limit, Effect::Looks, request, ask).await?;
+        let mut reply: EraseReply = self.call_service(limit, Effect::Idempotent, request, ask).await?;
         let is_outdated = reply.remains.is_empty();
         for host in &mut reply.hosts {
             if is_outdated && host.state() == crate::proto::ErasureState::Done {

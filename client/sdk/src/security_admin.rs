@@ -41,7 +41,7 @@ impl AdminClient {
             password: Some(password),
         };
         let ask = |channel, request: LoginRequest| async move { Stub::new(channel).login(request).await };
-        self.call_service(self.shared.config.deadline, Effect::Looks, request, ask)
+        self.call_service(self.shared.config.deadline, Effect::Idempotent, request, ask)
             .await
     }
 

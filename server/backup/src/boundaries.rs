@@ -28,7 +28,13 @@ pub async fn restore_boundaries(
     let (mut count, mut advanced, mut reported) = (0, Instant::now(), Instant::now());
     let mut cause = "see `godwit admin migrations`".to_owned();
     while advanced.elapsed() < STALL_TIMEOUT {
-        let shards = admin.shards(ShardsRequest::default()).await?.shards;
+        let shards = match admin.shards(ShardsRequest::default()).await {
+            Err(error @ AdminError::Stale { .. }) => {
+                cause = error.to_string();
+                continue;
+            }
+            reply => reply?.shards,
+        };
         if shards
             .iter()
             .any(|shard| wanted.binary_search(&shard.start).is_err())

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::proto::{InitRequest, ShardsRequest};
-use client::{AdminClient, AdminError, ClientConfig};
+use client::{AdminClient, AdminError, ClientConfig, StaleAnswers};
 use tokio::time::{Instant, sleep};
 
 use crate::{Certificates, HostSpec, Process, ProcessError};
@@ -114,7 +114,7 @@ impl LocalCluster {
 
     /// Waits until there are at least `shards` shards, and each has a home.
     pub async fn wait_until_served(&self, shards: usize) -> Result<(), ClusterError> {
-        let admin = AdminClient::new(self.config.clone())?;
+        let admin = AdminClient::new(self.config.clone())?.with_stale_answers(StaleAnswers::Refuse);
         self.wait_until("every shard has a home", || async {
             // Listing thousands of shards would otherwise take more CPU time than starting them.
             sleep(Duration::from_micros(250 * shards as u64)).await;

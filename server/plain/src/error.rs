@@ -171,7 +171,9 @@ impl CallError {
             Self::NoMemory(_) => (Code::Unavailable, Reason::NoMemory),
             Self::Read(Read::Unavailable { .. })
             | Self::Write(Write::Unavailable { .. })
-            | Self::Admin(Admin::Unreachable { .. }) => (Code::Unavailable, Reason::NoQuorum),
+            | Self::Admin(Admin::Unreachable { .. } | Admin::Stale { .. }) => {
+                (Code::Unavailable, Reason::NoQuorum)
+            }
             Self::Read(Read::Incompatible { .. }) | Self::Write(Write::Incompatible { .. }) => {
                 (Code::FailedPrecondition, Reason::NeedsUpgrade)
             }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::proto::{InitRequest, ShardsRequest};
-use client::{AdminClient, Client, ClientConfig};
+use client::{AdminClient, Client, ClientConfig, StaleAnswers};
 use godwit_console::Console;
 use godwit_localcluster::{Certificates, ClusterError, HostSpec, LocalCluster};
 use godwit_node::process;
@@ -169,7 +169,8 @@ async fn make_ready(cluster: &LocalCluster, request: &InitRequest) -> Result<(),
     cluster.init(request).await?;
     cluster.wait_until_served(1).await?;
 
-    let admin = AdminClient::new(cluster.config(cluster.addresses()))?;
+    let admin =
+        AdminClient::new(cluster.config(cluster.addresses()))?.with_stale_answers(StaleAnswers::Refuse);
     let is_replicated = || async {
         let groups = admin
             .shards(ShardsRequest {

@@ -21,7 +21,7 @@ use super::{
     health::are_sound,
     leaving::Wish,
     listing::{Listing, Report, SilentHost},
-    probe,
+    probe, stale,
 };
 use crate::cli::{
     AdminArgs, AdminVerb, ConnectArgs, HistoryArgs, HostsArgs, MergeArgs, MigrationsArgs, MoveArgs,
@@ -38,13 +38,14 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Makes the call and prints its answer.
 pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
-    let stale = Arc::new(AtomicBool::new(false));
-    let observed = Arc::clone(&stale);
+    let is_stale = Arc::new(AtomicBool::new(false));
+    let observed = Arc::clone(&is_stale);
     let calls = connect::responsive_operator(connect)
         .await?
+        .with_stale_answers(stale::answers_of(&args.verb))
         .on_stale(move |endpoint| {
             observed.store(true, Ordering::Relaxed);
-            connect::warn_stale(endpoint);
+            stale::warn(endpoint);
         });
     let operator = Operator { connect, calls };
     let waits = matches!(
@@ -65,7 +66,7 @@ pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) 
     match args.json {
         true => {
             let mut document = listing.document();
-            if stale.load(Ordering::Relaxed) {
+            if is_stale.load(Ordering::Relaxed) {
                 document["stale"] = true.into();
             }
             writeln!(out, "{document}")?;
@@ -310,7 +311,7 @@ impl Operator<'_> {
         let (mut reported, mut reported_at) = (None, tokio::time::Instant::now());
         loop {
             tokio::time::sleep(MIGRATION_POLL_INTERVAL).await;
-            let reply = self.calls.migrations(request).await;
+            let reply = stale::wait_for_quorum(|| self.calls.migrations(request)).await;
             let known = reply.map_err(|error| unknown(error.to_string()))?.migrations;
             match known.iter().find(|migration| migration.migration_id == id) {
                 Some(migration) if migration.ended_ms == 0 => {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::collection_check::{Check, Mode};
 use super::collection_create::create;
-use super::connect::{client_of, failed, responsive_operator};
+use super::connect::{client_of, failed, operator_for_display, responsive_operator};
 use super::text::{self, escaped, numbers, words};
 use super::{Exit, VerbError, collection_table};
 use crate::cli::{CollectionArgs, CollectionVerb, ConnectArgs, EntityArg};
@@ -104,13 +104,13 @@ async fn delete(connect: &ConnectArgs, name: &str) -> Result<Output, VerbError> 
 }
 
 async fn list(connect: &ConnectArgs) -> Result<Vec<Listed>, VerbError> {
-    let reply = responsive_operator(connect).await?.collections().await;
+    let reply = operator_for_display(connect).await?.collections().await;
     let collections = reply.map_err(failed(connect, LIST))?.collections;
     Ok(collections.into_iter().map(|status| (status, None)).collect())
 }
 
 async fn list_counted(connect: &ConnectArgs) -> Result<Vec<Listed>, VerbError> {
-    let (mut collections, admin) = (list(connect).await?, responsive_operator(connect).await?);
+    let (mut collections, admin) = (list(connect).await?, operator_for_display(connect).await?);
     for (status, counts) in &mut collections {
         let reply = admin.count_entities(&status.name).await;
         let reply = reply.map_err(failed(connect, LIST))?;
@@ -232,7 +232,7 @@ fn document((status, counts): &Listed) -> Value {
 
 async fn explain(connect: &ConnectArgs, EntityArg { name }: &EntityArg) -> Result<Output, VerbError> {
     let entity = client_of(connect, None, DEADLINE).await?.entity_named(name)?;
-    let admin = responsive_operator(connect).await?;
+    let admin = operator_for_display(connect).await?;
     let found = admin.explain_entity(entity.collection(), entity.id()).await;
     let found = found.map_err(failed(connect, LIST))?;
     VerbError::check_refusal(found.refused)?;

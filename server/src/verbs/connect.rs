@@ -1,15 +1,13 @@
 //! From `--connect` to the SDK's clients. The one place where verbs take chance from the operating system.
 
-use std::{
-    sync::{Arc, Once},
-    time::Duration,
+use std::{sync::Arc, time::Duration};
+
+use client::{
+    AdminClient, AdminError, Client, ClientConfig, Clock, ConnectError, ReadMode, StaleAnswers, TraceSource,
 };
 
-use client::{AdminClient, AdminError, Client, ClientConfig, Clock, ConnectError, ReadMode, TraceSource};
-
-use super::{VerbError, probe};
+use super::{VerbError, probe, stale};
 use crate::cli::ConnectArgs;
-use crate::output::notice;
 
 /// The longest request of a verb, in bytes: as long as any host may be configured to take, which then says no itself.
 const REQUEST_BYTES_MAX: usize = 256 << 20;
@@ -96,7 +94,12 @@ pub(super) async fn responsive_operator(connect: &ConnectArgs) -> Result<AdminCl
     operator_for_upload(connect, 0).await
 }
 
-/// The same, with the time for a request of this size to cross slow links.
+/// The same for a command that only displays what it is told.
+pub(super) async fn operator_for_display(connect: &ConnectArgs) -> Result<AdminClient, VerbError> {
+    Ok(stale::for_display(&responsive_operator(connect).await?))
+}
+
+/// As [`responsive_operator`], with the time for a request of this size to cross slow links.
 pub(super) async fn operator_for_upload(
     connect: &ConnectArgs,
     bytes: usize,
@@ -124,6 +127,7 @@ pub(super) fn failed(connect: &ConnectArgs, look: &'static str) -> impl FnOnce(A
     move |error| match error {
         AdminError::Unreachable { cause } => VerbError::Unreachable { addresses, cause },
         AdminError::UnknownOutcome { cause } => VerbError::Unconfirmed { cause, look },
+        AdminError::Stale { endpoint } => VerbError::Stale { endpoint },
         source => VerbError::Admin { addresses, source },
     }
 }
@@ -136,22 +140,18 @@ fn operator_with(addresses: &[String], upload: Duration) -> Result<AdminClient, 
     let mut config = super::security::client_config(addresses);
     config.transport.keep_alive_timeout += upload;
     config.deadline += UPLOAD_HOPS_MAX * upload;
-    AdminClient::new(config)
-        .map(|calls| calls.on_stale(warn_stale))
-        .map_err(|source| VerbError::Admin {
-            addresses: addresses.join(", "),
-            source,
-        })
+    operator_from(config).map_err(|source| VerbError::Admin {
+        addresses: addresses.join(", "),
+        source,
+    })
 }
 
-/// Warns once per process, however many calls a command makes.
-pub(super) fn warn_stale(endpoint: &str) {
-    static WARNED: Once = Once::new();
-    WARNED.call_once(|| {
-        notice(format!(
-            "{endpoint} has no quorum of the placement group, so its answer may be stale"
-        ))
-    });
+/// Every operator's client of a verb is made here, and so refuses [`stale`] answers.
+pub(super) fn operator_from(config: ClientConfig) -> Result<AdminClient, AdminError> {
+    let calls = AdminClient::new(config)?;
+    Ok(calls
+        .with_stale_answers(StaleAnswers::Refuse)
+        .on_stale(stale::warn))
 }
 
 async fn connect_until_deadline(connect: &ConnectArgs, config: ClientConfig) -> Result<Client, VerbError> {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{
     Exit, VerbError,
     admin::Operator,
-    connect::{Connected, responsive_operator},
+    connect::{Connected, operator_for_display},
     keep_alive::renew_until_gone,
     kv::{unread, unwritten},
     lease_parts,
@@ -33,7 +33,7 @@ pub(super) async fn answer(
     let client = &connected.client;
     match verb {
         LeaseVerb::List => {
-            let calls = responsive_operator(connect).await?;
+            let calls = operator_for_display(connect).await?;
             let report = Operator { connect, calls }.leases(connected.left()).await?;
             Ok((
                 report.exit,

@@ -2,7 +2,8 @@
 //! host that leaves until it has.
 //!
 //! The decision is an entry of the placement log; nothing here has to go on for it to be carried out. Whoever waits
-//! only looks, so a host that does not answer for a while, which may be the one that leaves, is asked again.
+//! only looks, so a host that does not answer for a while, which may be the one that leaves, is asked again. So
+//! is one whose answer is stale: it may still show the host as it was before the decision.
 
 use std::{io::Write, time::Duration};
 
@@ -155,6 +156,7 @@ impl Operator<'_> {
                     followed.silence.clear();
                 }
                 Err(AdminError::Unreachable { cause }) => followed.silence = cause,
+                Err(error @ AdminError::Stale { .. }) => followed.silence = error.to_string(),
                 Err(error) => return Err(self.changing_failed()(error)),
             }
             if started.elapsed() >= wish.until.within() {

@@ -43,11 +43,7 @@ impl Operator<'_> {
             VerbError::check_refusal(reply.map_err(self.failed())?.refused)?;
         }
         let request = change(args);
-        let nothing = ChangeLimitsRequest {
-            reason: request.reason.clone(),
-            ..ChangeLimitsRequest::default()
-        };
-        if request != nothing {
+        if !is_empty(&request) {
             return self.change_limits_with_warnings(request).await;
         }
         let reply = self.calls.limits().await.map_err(self.failed())?;
@@ -106,6 +102,19 @@ impl Operator<'_> {
 fn names(args: &PauseArgs) -> Vec<String> {
     let names = args.origins.iter().flat_map(|origin| origin.names());
     names.map(|name| (*name).to_owned()).collect()
+}
+
+/// Whether `admin limits` does more than show them.
+pub(super) fn changes_any(args: &LimitsArgs) -> bool {
+    !args.set.is_empty() || !is_empty(&change(args.clone()))
+}
+
+fn is_empty(request: &ChangeLimitsRequest) -> bool {
+    let nothing = ChangeLimitsRequest {
+        reason: request.reason.clone(),
+        ..ChangeLimitsRequest::default()
+    };
+    *request == nothing
 }
 
 fn change(args: LimitsArgs) -> ChangeLimitsRequest {

@@ -65,6 +65,7 @@ mod simulate;
 mod simulate_default;
 mod simulate_entities;
 mod slips;
+mod stale;
 pub(crate) mod supervise;
 mod text;
 mod top;

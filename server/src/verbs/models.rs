@@ -28,7 +28,10 @@ pub async fn models(
     verb: &ClusterModelVerb<'_>,
     out: &mut dyn Write,
 ) -> Result<Exit, VerbError> {
-    let calls = connect::responsive_operator(connect).await?;
+    let calls = match verb {
+        ClusterModelVerb::List(_) => connect::operator_for_display(connect).await?,
+        _ => connect::responsive_operator(connect).await?,
+    };
     let listing = match verb {
         ClusterModelVerb::List(args) => *args,
         ClusterModelVerb::Keep(args) => {

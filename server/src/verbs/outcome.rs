@@ -97,6 +97,15 @@ pub enum VerbError {
         /// What happened.
         source: MutationError,
     },
+    /// The command has to decide from the cluster's state, and only hosts that may not know it answered.
+    #[error(
+        "{endpoint} has no quorum of the placement group, and this command cannot rely on a stale answer; \
+         see `godwit admin health`"
+    )]
+    Stale {
+        /// The last of those hosts.
+        endpoint: String,
+    },
     /// An operator's call was refused, or not understood. It had no effect.
     #[error("{addresses}: {source}")]
     Admin {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use client::grpc::stall_timeout;
 use client::proto::{HostStatus, ShardsRequest, StatusReply};
-use client::{AdminClient, AdminError};
+use client::{AdminClient, AdminError, StaleAnswers};
 use futures_util::future::{join_all, select_ok};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::listing::SilentHost;
-use super::{VerbError, connect};
-use crate::cli::ConnectArgs;
+use super::{VerbError, connect, stale};
+use crate::cli::{Cli, Command, ConnectArgs};
 use crate::output::notice;
 
 /// A host answers a status call from memory; one that is silent for this long hangs.
@@ -38,7 +38,7 @@ pub(super) async fn status_of(calls: &AdminClient, address: &str) -> Result<Stat
 
 /// The same without a relay, for an address of `--connect`.
 async fn direct_status_of(address: &str) -> Result<StatusReply, AdminError> {
-    let calls = AdminClient::new(super::security::client_config(&[address.to_owned()]))?;
+    let calls = connect::operator_from(super::security::client_config(&[address.to_owned()]))?;
     status_of(&calls, address).await
 }
 
@@ -174,11 +174,16 @@ pub(super) async fn lacks_shards(connect: &ConnectArgs) -> bool {
 }
 
 /// Looks up the ids of the hosts that advertise these addresses, or that answer at them.
-pub(crate) async fn host_ids(
-    connect: &ConnectArgs,
-    addresses: Vec<String>,
-) -> Result<Vec<(String, u64)>, VerbError> {
-    let calls = connect::responsive_operator(connect).await?;
+pub(crate) async fn host_ids(cli: &Cli, addresses: Vec<String>) -> Result<Vec<(String, u64)>, VerbError> {
+    // An address may have passed to another host.
+    let stale_answers = match &cli.command {
+        Command::Admin(args) => stale::answers_of(&args.verb),
+        _ => StaleAnswers::Refuse,
+    };
+    let connect = &cli.connect;
+    let calls = connect::responsive_operator(connect)
+        .await?
+        .with_stale_answers(stale_answers);
     let (cluster, members) = tokio::try_join!(calls.status(), calls.hosts())
         .map_err(connect::failed(connect, "godwit admin hosts"))?;
     let mut ids = Vec::new();

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::admin::Operator;
 use super::listing::Report;
 use super::text::{self, escaped, numbers, words};
-use super::{Exit, VerbError, documents, wording};
+use super::{Exit, VerbError, documents, stale, wording};
 use crate::cli::RecoverArgs;
 use crate::output::notice;
 
@@ -127,11 +127,12 @@ impl Operator<'_> {
 
     /// Waits until the host that this command talks to has left the old group, whose answers would be outdated.
     async fn wait_for_new_group(&self, found: &RecoverPlacementReply) {
+        // Another host's current answer would not show that.
+        let calls = stale::for_display(&self.calls);
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            if self
-                .calls
+            if calls
                 .status()
                 .await
                 .is_ok_and(|status| status.map_version >= found.map_version)
@@ -159,9 +160,7 @@ impl Operator<'_> {
         let ours = std::collections::BTreeSet::from_iter(shards.iter().map(|shard| shard.migration_id));
         let mut reported = Instant::now();
         loop {
-            let active = self
-                .calls
-                .migrations(request)
+            let active = stale::wait_for_quorum(|| self.calls.migrations(request))
                 .await
                 .map_err(self.failed())?
                 .migrations;

@@ -14,7 +14,9 @@ pub(super) async fn warn_of_unknown_regions(admin: &AdminClient, regions: &[Stri
     if named.is_empty() {
         return;
     }
-    let Ok(reply) = admin.hosts().await else { return };
+    let Ok(reply) = super::stale::for_display(admin).hosts().await else {
+        return;
+    };
     let members = reply.hosts.iter().filter(|host| host.state != "decommissioned");
     let known = BTreeSet::from_iter(members.map(|host| host.region.as_str()));
     for region in named.difference(&known) {

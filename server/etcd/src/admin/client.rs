@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Connector, TcpConnector};
+use client::{AdminClient, AdminError, Connector, StaleAnswers, TcpConnector};
 use placement::auth::Realm;
 use placement::{Keyspace, KeyspaceChange, ShardId};
 use storage::shard::keyspace::Digest;
+use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
@@ -24,10 +25,16 @@ use crate::{Endpoint, Method, pb};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each waits up to seven seconds for a leader. A busy controller can take longer to start a group.
 const START_ATTEMPTS: u32 = 5;
+/// How long a listing waits for its host to regain a quorum of the placement group.
+const STALE_TIMEOUT: Duration = Duration::from_secs(10);
+const STALE_PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection to one host. Its calls see each other's changes. If it breaks, the next call goes to the next host.
 #[derive(Clone)]
-pub struct Admin(KeyspacesClient<Channel>);
+pub struct Admin {
+    calls: KeyspacesClient<Channel>,
+    stale_answers: StaleAnswers,
+}
 
 /// A keyspace and where it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +73,10 @@ impl Admin {
                 Arc::new(Rotation::new(connector.clone(), addresses, place)),
             )
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let admin = Self(KeyspacesClient::new(channel).max_decoding_message_size(usize::MAX));
+            let admin = Self {
+                calls: KeyspacesClient::new(channel).max_decoding_message_size(usize::MAX),
+                stale_answers: StaleAnswers::Accept,
+            };
             last = match wire::stall_timeout(PROBE_TIMEOUT, admin.list()).await {
                 Ok(Ok(_)) => return Ok(admin),
                 Ok(Err(status)) => status,
@@ -76,9 +86,33 @@ impl Admin {
         Err(last)
     }
 
+    /// Chooses whether keyspaces are listed and found by a host without a quorum of the placement group, as they are at
+    /// first.
+    #[must_use]
+    pub fn with_stale_answers(mut self, stale_answers: StaleAnswers) -> Self {
+        self.stale_answers = stale_answers;
+        self
+    }
+
+    async fn listed(&self) -> Result<Vec<Listed>, Status> {
+        let ends = Instant::now() + STALE_TIMEOUT;
+        loop {
+            let reply = self.calls.clone().list(Empty {}).await?;
+            let is_stale = reply.metadata().contains_key(AdminClient::STALE_METADATA);
+            if !is_stale || self.stale_answers == StaleAnswers::Accept {
+                return Ok(reply.into_inner().keyspaces);
+            }
+            if Instant::now() >= ends {
+                let endpoint = "the host".to_owned();
+                return Err(Status::unavailable(AdminError::Stale { endpoint }.to_string()));
+            }
+            sleep(STALE_PAUSE).await;
+        }
+    }
+
     /// All keyspaces, by name.
     pub async fn list(&self) -> Result<Vec<KeyspaceInfo>, Status> {
-        let listed = self.0.clone().list(Empty {}).await?.into_inner().keyspaces;
+        let listed = self.listed().await?;
         let info = |Listed {
                         shard,
                         settings,
@@ -121,13 +155,13 @@ impl Admin {
     }
 
     async fn commit(&self, request: ChangeRequest) -> Result<(), Status> {
-        self.0.clone().change(request).await.map(drop)
+        self.calls.clone().change(request).await.map(drop)
     }
 
     pub(crate) async fn restore_realm(&self, keyspace: String, realm: &Realm) -> Result<(), Status> {
         let realm = serde_json::to_string(realm).map_err(Error::from)?;
         let request = RestoreRealmRequest { keyspace, realm };
-        self.0.clone().restore_realm(request).await.map(drop)
+        self.calls.clone().restore_realm(request).await.map(drop)
     }
 
     /// Creates a keyspace, and waits until it serves.
@@ -173,14 +207,14 @@ impl Remote {
 
     pub(crate) async fn image(&self) -> Result<Streaming<pb::SnapshotResponse>, Status> {
         let request = ImageRequest { shard: self.shard.0 };
-        Ok(self.admin.0.clone().image(request).await?.into_inner())
+        Ok(self.admin.calls.clone().image(request).await?.into_inner())
     }
 
     pub(crate) async fn changes(&self, after: u64) -> Result<Events, Status> {
         let shard = self.shard.0;
         let reply = self
             .admin
-            .0
+            .calls
             .clone()
             .changes(ChangesRequest { shard, after })
             .await;
@@ -192,19 +226,25 @@ impl Remote {
             shard: self.shard.0,
             replay: Some(replay),
         };
-        self.admin.0.clone().replay(request).await.map(drop)
+        self.admin.calls.clone().replay(request).await.map(drop)
     }
 
     pub(crate) async fn digest(&self) -> Result<Digest, Status> {
         let request = DigestRequest { shard: self.shard.0 };
         Ok(Digest(
-            self.admin.0.clone().digest(request).await?.into_inner().digest,
+            self.admin
+                .calls
+                .clone()
+                .digest(request)
+                .await?
+                .into_inner()
+                .digest,
         ))
     }
 
     pub(crate) async fn load(&self, load: pb::Load) -> Result<(), Status> {
         self.admin
-            .0
+            .calls
             .clone()
             .load(LoadRequest {
                 shard: self.shard.0,
@@ -222,6 +262,13 @@ impl Endpoint for Remote {
             path: method.path().to_owned(),
             request,
         };
-        Ok(self.admin.0.clone().execute(request).await?.into_inner().response)
+        Ok(self
+            .admin
+            .calls
+            .clone()
+            .execute(request)
+            .await?
+            .into_inner()
+            .response)
     }
 }

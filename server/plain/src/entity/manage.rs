@@ -27,7 +27,12 @@ pub(crate) async fn create_collection(
         .await?
         .refused;
     if !message.is_empty() {
-        let existing = call.client().admin_client()?.collections().await?.collections;
+        let admin = call.client().admin_client()?;
+        let existing = admin
+            .with_stale_answers(client::StaleAnswers::Refuse)
+            .collections()
+            .await?
+            .collections;
         if !existing.iter().any(|collection| collection.name == name) {
             return Err(AdminError::Refused { message }.into());
         }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Instant;
 
-use client::{Client, Feature, KeyRange, Location};
+use client::{Client, Feature, KeyRange, Location, StaleAnswers};
 use godwit_backup::{
     self as backup, CreateError, Form, History, Manifest, Order, Progress, Source, Unavailable,
 };
@@ -59,13 +59,18 @@ impl Captured {
 
 impl<'a> Capture<'a> {
     pub(super) async fn connect(connect: &'a ConnectArgs) -> Result<Self, VerbError> {
+        // A backup copies what is left, which matters most when the placement group has lost its quorum.
         let cluster = Cluster {
             connect,
-            admin: responsive_operator(connect).await?,
+            admin: responsive_operator(connect)
+                .await?
+                .with_stale_answers(StaleAnswers::Accept),
         };
         let cluster_id = cluster.id().await?;
         let client = client_of(connect, Some(cluster_id.clone()), CALL).await?;
-        let admin = keyspace::connect(connect).await?;
+        let admin = keyspace::connect(connect)
+            .await?
+            .with_stale_answers(StaleAnswers::Accept);
         Ok(Self {
             cluster,
             historian: Historian::new(client.for_bulk(), admin.clone()),

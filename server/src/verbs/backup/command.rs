@@ -124,7 +124,10 @@ pub(super) async fn naming_role<T>(
             ..
         }) => {
             // This error also stands for a failed login.
-            operator_of(&connect.connect)?.who_am_i().await.is_ok()
+            crate::verbs::stale::for_display(&operator_of(&connect.connect)?)
+                .who_am_i()
+                .await
+                .is_ok()
         }
         Err(VerbError::BackupCreate(CreateError::Read { source, .. })) => {
             matches!(source, ReadError::PermissionDenied { .. })

@@ -1,19 +1,21 @@
 //! `godwit admin can-stop`: whether every Raft group keeps its quorum without a host.
 //!
 //! A voter counts only if it has just applied all that its group had committed, so one that is still catching up after
-//! its own restart does not. The answer reserves nothing: stop one host at a time.
+//! its own restart does not. The answer reserves nothing: stop one host at a time. Without a quorum of the placement
+//! group nobody knows which groups need a host, so none can stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::proto::{ShardStatus, ShardsRequest};
+use placement::ShardId;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::CanStopArgs;
 use crate::verbs::admin::Operator;
 use crate::verbs::listing::Report;
-use crate::verbs::{Exit, VerbError, connect, probe};
+use crate::verbs::{Exit, VerbError, connect, probe, stale};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A smaller group needs all of its voters, so waiting helps it only if it is to grow.
@@ -26,7 +28,9 @@ impl Operator<'_> {
         let host = match args.host {
             Some(host) => host,
             None => {
-                let status = connect::operator_of_first(self.connect)?.status().await;
+                // A host knows its own id without a quorum.
+                let first = stale::for_display(&connect::operator_of_first(self.connect)?);
+                let status = first.status().await;
                 status
                     .map_err(connect::failed(self.connect, "godwit admin status"))?
                     .host_id
@@ -36,10 +40,17 @@ impl Operator<'_> {
             let groups = self.groups_that_need(host).await;
             let is_final = match &groups {
                 Ok(groups) => self.stay_small(groups).await,
+                Err(VerbError::Stale { .. }) => false,
                 Err(error) => host == 0 || !matches!(error, VerbError::Unreachable { .. }),
             };
             if is_final || Instant::now() >= deadline {
-                let mut report = report(host, &groups?);
+                let mut report = match groups {
+                    Err(VerbError::Stale { endpoint }) => {
+                        stale::warn(&endpoint);
+                        report(host, &[ShardId::PLACEMENT.0])
+                    }
+                    groups => report(host, &Vec::from_iter(groups?.iter().map(|group| group.shard_id))),
+                };
                 report.document["waiting_helps"] = (!is_final).into();
                 return Ok(report);
             }
@@ -97,8 +108,8 @@ fn voters(group: &ShardStatus) -> impl Iterator<Item = u64> {
     voters.map(|replica| replica.host_id)
 }
 
-fn report(host: u64, groups: &[ShardStatus]) -> Report {
-    let ids = Vec::from_iter(groups.iter().map(|group| group.shard_id));
+/// `ids` are those of the groups that need the host.
+fn report(host: u64, ids: &[u64]) -> Report {
     let mut names = Vec::from_iter(ids.iter().take(NAMES_MAX).map(|id| match id {
         0 => "the placement group".to_owned(),
         id => format!("shard {id}"),

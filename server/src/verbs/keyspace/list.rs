@@ -121,7 +121,7 @@ async fn usage(admin: &Admin, keyspace: &KeyspaceInfo) -> Option<Usage> {
 
 async fn taken(hosts: &ConnectArgs) -> Option<Taken> {
     let finding = async {
-        let calls = connect::responsive_operator(hosts).await.ok()?;
+        let calls = connect::operator_for_display(hosts).await.ok()?;
         let members = calls.hosts().await.ok()?.hosts;
         Some((calls, members))
     };

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use client::StaleAnswers;
 use godwit_etcd::admin::{Admin, KeyspaceInfo};
 use godwit_etcd::copy::summarize;
 use placement::{Keyspace, KeyspaceChange, Region, Survival};
@@ -84,17 +85,19 @@ async fn warn_of_slips(hosts: &ConnectArgs, verb: &KeyspaceVerb) {
         60_000,
         "old versions are erased",
     );
-    if let Ok(admin) = client::AdminClient::new(crate::verbs::security::client_config(&hosts.connect)) {
+    if let Ok(admin) = crate::verbs::connect::operator_of(&hosts.connect) {
         slips::warn_of_unknown_regions(&admin, &settings.regions, settings.home.as_deref()).await;
     }
 }
 
+/// Its listings refuse [stale](crate::verbs::stale) answers.
 pub(in crate::verbs) async fn connect(hosts: &ConnectArgs) -> Result<Admin, KeyspaceError> {
     let connected = Admin::connect_with(
         &hosts.connect,
         crate::verbs::security::client_config(&hosts.connect).connector,
     )
     .await;
+    let connected = connected.map(|admin| admin.with_stale_answers(StaleAnswers::Refuse));
     connected.map_err(|status| {
         match status
             .metadata()
@@ -129,7 +132,9 @@ async fn run(hosts: &ConnectArgs, admin: &Admin, verb: KeyspaceVerb) -> Result<O
                 format!("created keyspace {name} as shard {}", created.shard.0),
             ))
         }
-        KeyspaceVerb::List => list::list(hosts, admin).await,
+        KeyspaceVerb::List => {
+            list::list(hosts, &admin.clone().with_stale_answers(StaleAnswers::Accept)).await
+        }
         KeyspaceVerb::Update {
             name,
             settings,

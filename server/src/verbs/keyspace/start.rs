@@ -5,17 +5,17 @@ use std::time::Duration;
 use client::{AdminClient, Alarms};
 
 use crate::cli::ConnectArgs;
-use crate::verbs::{probe, security, text};
+use crate::verbs::{connect, probe, security, stale, text};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Prints each new reason for the wait, if a keyspace is being `created`.
 pub(super) async fn report_wait(hosts: &ConnectArgs, created: Option<&str>) -> ! {
-    let admin = AdminClient::new(security::client_config(&hosts.connect));
+    let admin = connect::operator_from(security::client_config(&hosts.connect));
     let (Some(name), Ok(admin)) = (created, admin) else {
         std::future::pending::<!>().await
     };
-    let mut reported = String::new();
+    let (admin, mut reported) = (stale::for_display(&admin), String::new());
     loop {
         tokio::time::sleep(INTERVAL).await;
         let reason = reason(&admin, name).await;

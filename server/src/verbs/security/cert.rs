@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use client::ClientConfig;
 use client::proto::change_rights_request::Change;
 use client::tls::TlsConnector;
-use client::{AdminClient, ClientConfig};
 use godwit_certs::{Authority, Existing, Subject, predecessors};
 use godwit_tls::{
     Certificate, CertsDir, Credentials, Files, Identity, KeyPairFiles, parse_serial, read_certificates,
@@ -150,14 +150,8 @@ async fn revoked_serials(
         deadline: REVOCATIONS_TIMEOUT,
         ..ClientConfig::new(&hosts.connect).with_tls(tls)
     };
-    Some(
-        AdminClient::new(config)
-            .ok()?
-            .rights(None)
-            .await
-            .ok()?
-            .revoked_serials,
-    )
+    let admin = crate::verbs::stale::for_display(&crate::verbs::connect::operator_from(config).ok()?);
+    Some(admin.rights(None).await.ok()?.revoked_serials)
 }
 
 /// The serial number that `text` names and, for a file, those of earlier certificates of the same key.

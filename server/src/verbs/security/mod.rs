@@ -103,6 +103,11 @@ impl<'a> Target<'a> {
         })
     }
 
+    /// For a listing, which may be stale.
+    fn for_display(&self) -> AdminClient {
+        super::stale::for_display(&self.admin)
+    }
+
     fn failed(&self) -> impl FnOnce(AdminError) -> VerbError {
         connect::failed(self.hosts, self.listing)
     }

@@ -66,11 +66,11 @@ fn name(mode: SecurityMode) -> String {
 }
 
 async fn status(target: &Target<'_>) -> Result<Output, SecurityError> {
-    let caller = target.admin.who_am_i().await.map_err(target.failed())?;
+    let caller = target.for_display().who_am_i().await.map_err(target.failed())?;
     let revoked = match caller.roles.iter().any(|role| role == ClusterRole::Admin.name()) {
         true => Some(
             target
-                .admin
+                .for_display()
                 .rights(None)
                 .await
                 .map_err(target.failed())?

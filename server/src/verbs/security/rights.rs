@@ -122,7 +122,7 @@ async fn set_password(
 
 async fn users(target: &Target<'_>, name: Option<String>) -> Result<Output, SecurityError> {
     let mut users = target
-        .admin
+        .for_display()
         .rights(target.keyspace)
         .await
         .map_err(target.failed())?
@@ -154,7 +154,7 @@ async fn users(target: &Target<'_>, name: Option<String>) -> Result<Output, Secu
 
 async fn roles(target: &Target<'_>, name: Option<String>) -> Result<Output, SecurityError> {
     let mut roles = target
-        .admin
+        .for_display()
         .rights(target.keyspace)
         .await
         .map_err(target.failed())?

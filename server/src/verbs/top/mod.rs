@@ -76,7 +76,7 @@ impl Watcher<'_> {
 
     /// Asks everything; hosts that do not answer are left out.
     async fn look(&self) -> Result<Look, VerbError> {
-        let calls = connect::responsive_operator(self.connect).await?;
+        let calls = connect::operator_for_display(self.connect).await?;
         let request = MigrationsRequest {
             include_ended: false,
             limit: self.migrations,

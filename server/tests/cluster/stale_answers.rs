@@ -1,0 +1,210 @@
+//! No command decides from an answer that is marked as stale, and those that only display still show it.
+
+use std::path::Path;
+
+use client::proto::{
+    ChangeAdmissionReply, ChangeRulesReply, ConfinementReply, DepartureReply, HostStatus, HostsReply,
+    LostShard, MigrationReply, MigrationStatus, MigrationsReply, RecoverPlacementReply, RecoverShardReply,
+    Remnant, RulesReply, ShardsReply,
+};
+use placement::Keyspace;
+use serde_json::Value;
+
+use crate::harness::contents;
+use crate::scripted_host::{ScriptedHost, current, stale};
+
+const WARNING: &str = "may be stale";
+
+fn host_4(admission: &str) -> HostStatus {
+    HostStatus {
+        host_id: 4,
+        admission: admission.into(),
+        ..HostStatus::default()
+    }
+}
+
+fn departure(admission: &str, remnants: usize) -> DepartureReply {
+    DepartureReply {
+        host: Some(host_4(admission)),
+        remnants: vec![Remnant::default(); remnants],
+    }
+}
+
+fn migration_5(state: &str, ended_ms: u64) -> MigrationsReply {
+    let migration = MigrationStatus {
+        migration_id: 5,
+        state: state.into(),
+        ended_ms,
+        ..MigrationStatus::default()
+    };
+    MigrationsReply {
+        migrations: vec![migration],
+    }
+}
+
+#[tokio::test]
+async fn a_drain_is_neither_overtaken_nor_over_by_a_stale_answer() {
+    for misleading in [departure("open", 1), departure("draining", 0)] {
+        let host = ScriptedHost::start([
+            ("ChangeAdmission", current(ChangeAdmissionReply::default())),
+            ("Departure", current(departure("draining", 1))),
+            ("Departure", stale(misleading)),
+            ("Departure", current(departure("draining", 0))),
+            ("Departure", current(departure("open", 1))),
+        ])
+        .await;
+        let (code, _, errors) = host.run("admin drain 4 --wait").await;
+        assert_eq!((code, host.unasked("Departure")), (Some(0), 0), "{errors}");
+        assert!(!errors.contains(WARNING), "{errors}");
+    }
+}
+
+#[tokio::test]
+async fn a_move_that_a_stale_answer_lacks_is_waited_for() {
+    let accepted = MigrationReply {
+        migration_id: 5,
+        ..MigrationReply::default()
+    };
+    let host = ScriptedHost::start([
+        ("MoveReplica", current(accepted)),
+        ("Migrations", stale(MigrationsReply::default())),
+        ("Migrations", current(migration_5("Done", 1))),
+    ])
+    .await;
+    let (code, _, errors) = host.run("admin move 1 --from 2 --to 4 --wait").await;
+    assert_eq!(code, Some(0), "{errors}");
+}
+
+#[tokio::test]
+async fn a_recovery_begins_without_a_quorum_but_is_not_over_by_a_stale_answer() {
+    let lost = RecoverPlacementReply {
+        shards: vec![LostShard::default()],
+        ..RecoverPlacementReply::default()
+    };
+    let begun = RecoverShardReply {
+        migration_id: 5,
+        ..RecoverShardReply::default()
+    };
+    let host = ScriptedHost::start([
+        ("RecoverPlacement", stale(lost)),
+        ("RecoverShard", stale(begun)),
+        ("Migrations", stale(MigrationsReply::default())),
+        ("Migrations", current(migration_5("Proposed", 0))),
+        ("Migrations", current(MigrationsReply::default())),
+    ])
+    .await;
+    let (code, _, errors) = host.run("admin recover --all --unsafe").await;
+    assert_eq!((code, host.unasked("Migrations")), (Some(0), 0), "{errors}");
+}
+
+#[tokio::test]
+async fn keys_are_not_confined_by_a_stale_answer() {
+    let confinement = |holds, unmeetable: &str| ConfinementReply {
+        holds,
+        unmeetable: unmeetable.into(),
+        ..ConfinementReply::default()
+    };
+    let host = ScriptedHost::start([
+        ("SetPrefixRule", current(ChangeRulesReply::default())),
+        ("Rules", current(RulesReply::default())),
+        ("Confinement", stale(confinement(true, ""))),
+        ("Confinement", current(confinement(false, "no host is in eu"))),
+    ])
+    .await;
+    let (code, _, errors) = host.run("admin rules prefix p --regions eu").await;
+    assert!(code == Some(1) && errors.contains("cannot be met"), "{errors}");
+}
+
+/// The fields that matter here of `godwit.keyspace.ListReply`, which its crate does not export.
+#[derive(prost::Message)]
+struct ListReply {
+    #[prost(message, optional, tag = "1")]
+    keyspace: Option<Listed>,
+}
+
+#[derive(prost::Message)]
+struct Listed {
+    #[prost(uint64, tag = "1")]
+    shard: u64,
+    #[prost(string, tag = "2")]
+    settings: String,
+}
+
+#[tokio::test]
+async fn a_keyspace_is_not_found_by_a_stale_answer() {
+    let listed = |shard| ListReply {
+        keyspace: Some(Listed {
+            shard,
+            settings: serde_json::to_string(&Keyspace::named("a")).unwrap(),
+        }),
+    };
+    let host = ScriptedHost::start([
+        // Connecting takes the first.
+        ("List", stale(listed(7))),
+        ("List", stale(listed(7))),
+        ("List", current(listed(9))),
+        ("Change", current(())),
+    ])
+    .await;
+    let (_, output, errors) = host.run("keyspace drop a --yes --json").await;
+    let dropped: Value = serde_json::from_str(&output).expect(&errors);
+    assert_eq!(dropped["shard_id"], 9);
+}
+
+#[tokio::test]
+async fn without_a_quorum_commands_display_but_give_no_verdict() {
+    let hosts = HostsReply {
+        hosts: vec![host_4("open")],
+    };
+    let host = ScriptedHost::start([
+        ("Hosts", stale(hosts)),
+        ("Shards", stale(ShardsReply::default())),
+        ("Migrations", stale(MigrationsReply::default())),
+        ("Rules", stale(RulesReply::default())),
+        ("Limits", stale(())),
+        ("Windows", stale(())),
+        ("Collections", stale(())),
+        ("Rights", stale(())),
+    ])
+    .await;
+    let displays = async {
+        for line in [
+            "admin hosts",
+            "admin shards",
+            "admin migrations",
+            "admin rules",
+            "admin limits",
+            "admin window list",
+            "collection list",
+            "user list",
+        ] {
+            let (code, _, errors) = host.run(line).await;
+            assert!(code == Some(0) && errors.contains(WARNING), "{line}: {errors}");
+        }
+    };
+    let ((_, stop, errors), (code, _, scrub), ()) = tokio::join!(
+        host.run("admin can-stop 4 --json"),
+        host.run("admin scrub"),
+        displays
+    );
+    let stop: Value = serde_json::from_str(&stop).expect(&errors);
+    assert!(
+        stop["can_stop"] == false && stop["waiting_helps"] == true,
+        "{stop}"
+    );
+    assert!(
+        code == Some(1) && scrub.contains("cannot rely on a stale answer"),
+        "{scrub}"
+    );
+}
+
+#[test]
+fn every_command_gets_its_admin_client_from_one_place() {
+    let verbs = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/verbs");
+    let mut files = contents(&verbs);
+    files.retain(|_, source| {
+        let source = String::from_utf8_lossy(source);
+        source.contains("AdminClient::new") || source.contains(".admin_client()")
+    });
+    assert_eq!(Vec::from_iter(files.into_keys()), [verbs.join("connect.rs")]);
+}
