@@ -169,6 +169,8 @@ impl FakeCluster {
         let seed = seed();
         let mut config = ClientConfig::new(self.state().addresses.values().cloned().collect::<Vec<_>>());
         config.seed = Some(seed);
+        // A client without an origin asks a second host for its first map after 5 ms, which would upset counts.
+        config.origin = "test".into();
         let ample = std::time::Duration::from_secs(120);
         (
             config.deadline,
