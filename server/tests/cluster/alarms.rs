@@ -14,11 +14,13 @@ fn listed(cluster: &Cluster, kind: &str) -> Vec<Value> {
     alarms
 }
 
+/// The exit code and the standard output.
 fn run(cluster: &Cluster, line: &str) -> (Option<i32>, String) {
     let mut arguments = vec!["--connect", &cluster.hosts[0].address];
     arguments.extend(line.split(' '));
     let (code, out, err) = godwit(&arguments);
-    (code, out + &err)
+    eprint!("{err}");
+    (code, out)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,10 +8,12 @@ use tempfile::TempDir;
 
 use super::harness::{Cluster, free_address};
 
-/// `g` is the binary, and `retry` repeats a command until it succeeds.
+/// `g` is the binary, and `retry` repeats a command until it succeeds. `token` finds the token in a scan's standard error,
+/// where a slow machine adds notices.
 const PRELUDE: &str = r#"
 g() { "$G" "$@"; }
 retry() { until "$@" >/dev/null 2>&1; do sleep 0.1; done; }
+token() { sed -En 's/^(snapshot|resume_token) //p' "$@"; }
 trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
 "#;
 

@@ -203,7 +203,10 @@ async fn an_export_shows_one_instant_or_fails() {
 
     let kv = |words: &[&str]| godwit(&[&connect, words].concat());
     let (_, keys, notice) = kv(&["scan", "--keys-only", "--reverse", "--print-snapshot"]);
-    let token = notice.trim().strip_prefix("snapshot ").unwrap();
+    let token = notice
+        .lines()
+        .find_map(|line| line.strip_prefix("snapshot "))
+        .unwrap();
     client.delete("z").await.unwrap();
     assert_eq!(keys, "z\na\n");
     assert_eq!(kv(&["get", "z", "--snapshot", token]).1, "new\n");

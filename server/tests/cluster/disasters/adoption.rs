@@ -123,7 +123,7 @@ async fn a_backup_finds_a_merge_that_only_damaged_wals_hold() {
     }
     let (restored, printed) = site.rescue(&[0, 1, 2, 3], " --allow-partial").await.unwrap();
     restored.assert_values(0, ["recovered", "missed"]).await;
-    assert!(printed.contains("the cluster has replaced"), "{printed}");
+    assert!(printed.mentions("the cluster has replaced"), "{printed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

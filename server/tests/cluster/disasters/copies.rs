@@ -47,7 +47,10 @@ impl Site {
 async fn a_host_that_may_hold_the_only_copy_leaves_only_with_unsafe() {
     let mut site = Site::with_a_range_on_no_host(None).await;
     for host in [2, 3, 4] {
-        let refusal = site.run(0, &format!("admin decommission {host}")).unwrap_err();
+        let refusal = site
+            .run(0, &format!("admin decommission {host}"))
+            .unwrap_err()
+            .errors;
         assert!(
             refusal.contains("only copy") && refusal.contains("--unsafe"),
             "{refusal}"
@@ -87,7 +90,8 @@ async fn a_damaged_replica_is_no_copy() {
     site.until_printed(damaged, "admin hosts", " down ").await;
     let refusal = site
         .run(damaged, &format!("admin decommission {}", last + 1))
-        .unwrap_err();
+        .unwrap_err()
+        .errors;
     assert!(refusal.contains("last replica"), "{refusal}");
 }
 

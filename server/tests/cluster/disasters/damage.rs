@@ -97,7 +97,7 @@ async fn a_shard_with_two_damaged_replicas_raises_an_alarm_and_can_be_recovered(
     site.until_ok(0, "admin pause repair").await;
     site.until_ok(0, "admin recover 1 --unsafe").await;
     site.assert_holds(0, "first").await;
-    let answer = site.run(0, "admin can-stop 1 --json").unwrap_err();
+    let answer = site.run(0, "admin can-stop 1 --json").unwrap_err().output;
     assert_eq!(
         serde_json::from_str::<serde_json::Value>(&answer).unwrap()["waiting_helps"],
         true
@@ -241,7 +241,7 @@ async fn a_partial_backup_has_all_that_precedes_the_damage_in_a_wal() {
         let refusal = site.rescue(&[0], "").await.err().unwrap();
         assert!(refusal.contains("--allow-partial"), "{refusal}");
         let (restored, printed) = site.rescue(&[0], " --allow-partial").await.unwrap();
-        assert!(printed.contains("any writes after revision 4"), "{printed}");
+        assert!(printed.mentions("any writes after revision 4"), "{printed:?}");
         restored.assert_holds(0, "before").await;
     }
 }
@@ -329,7 +329,9 @@ async fn a_lower_replication_factor_keeps_the_intact_copy() {
     until("the home finds its copy damaged", || {
         erase(&file, "precious", 1);
         site.run(0, "admin scrub").is_err()
-            && site.run(0, "admin alarms").is_ok_and(|it| it.contains("CORRUPT"))
+            && site
+                .run(0, "admin alarms")
+                .is_ok_and(|it| it.output.contains("CORRUPT"))
     })
     .await;
     site.until_ok(0, "admin rules set --replication-factor 1").await;

@@ -8,6 +8,19 @@ use crate::harness::{Cluster, eventually, godwit, until};
 
 pub(super) struct Site(pub(super) Cluster);
 
+/// What a command has printed. A slow machine adds notices to `errors`, so search it, and never compare it.
+#[derive(Debug)]
+pub(super) struct Printed {
+    pub(super) output: String,
+    pub(super) errors: String,
+}
+
+impl Printed {
+    pub(super) fn mentions(&self, words: &str) -> bool {
+        self.output.contains(words) || self.errors.contains(words)
+    }
+}
+
 impl Site {
     /// One shard with the keys `apple` and `zebra`.
     pub(super) async fn start(hosts: u32) -> Self {
@@ -49,23 +62,28 @@ impl Site {
         hosts.iter().for_each(|host| self.0.hosts[*host].signal(name));
     }
 
-    /// All that a command prints, as an error if it fails.
-    pub(super) fn run(&self, host: usize, line: &str) -> Result<String, String> {
+    /// What a command prints, as an error if it fails.
+    pub(super) fn run(&self, host: usize, line: &str) -> Result<Printed, Printed> {
         let line = format!("{line} --connect {}", self.0.hosts[host].address);
         match godwit(&Vec::from_iter(line.split(' '))) {
-            (Some(0), output, errors) => Ok(output + &errors),
-            (_, output, errors) => Err(output + &errors),
+            (Some(0), output, errors) => Ok(Printed { output, errors }),
+            (_, output, errors) => Err(Printed { output, errors }),
         }
     }
 
+    /// Returns the standard output.
     pub(super) async fn until_ok(&self, host: usize, line: &str) -> String {
-        eventually(line, || async { self.run(host, line) }).await
+        let attempt = || async { self.run(host, line).map_err(|printed| format!("{printed:?}")) };
+        eventually(line, attempt).await.output
     }
 
     pub(super) async fn until_printed(&self, host: usize, line: &str, words: &str) {
         eventually(words, || async {
             let (Ok(printed) | Err(printed)) = self.run(host, line);
-            printed.contains(words).then_some(()).ok_or(printed)
+            printed
+                .mentions(words)
+                .then_some(())
+                .ok_or(format!("{printed:?}"))
         })
         .await;
     }
@@ -111,7 +129,8 @@ impl Site {
     }
 
     /// Restores an offline backup of `hosts` into a new cluster. Also returns what the restore printed.
-    pub(super) async fn rescue(&self, hosts: &[usize], flags: &str) -> Result<(Self, String), String> {
+    /// An error is the backup's standard error.
+    pub(super) async fn rescue(&self, hosts: &[usize], flags: &str) -> Result<(Self, Printed), String> {
         let directory = tempfile::tempdir().unwrap();
         let backup = directory.path().join("backup").display().to_string();
         let sources = hosts
@@ -120,7 +139,8 @@ impl Site {
         self.run(
             0,
             &format!("backup create {backup}{flags}{}", String::from_iter(sources)),
-        )?;
+        )
+        .map_err(|printed| printed.errors)?;
         let restored = Self(Cluster::start(1, 1).await);
         // A partial backup may lack the placement group's rules.
         let widen = if flags.contains("--allow-partial") {

@@ -228,8 +228,8 @@ async fn a_watch_command_ends_where_it_can_be_resumed() {
     let sh = Shell::new(&cluster.addresses());
     split(&cluster, "b").await;
     sh.run(
-        r#"g kv scan a c --print-snapshot 2>&1 | cut -d' ' -f2 >token
-        g collection scan users --print-snapshot 2>&1 | cut -d' ' -f2 >users
+        r#"g kv scan a c --print-snapshot 2>&1 >/dev/null | token >token
+        g collection scan users --print-snapshot 2>&1 >/dev/null | token >users
         puts() { echo "{\"then\": [{\"put\": \"$1\", \"value\": \"\"}, {\"put\": \"$2\", \"value\": \"\"}]}"; }
         puts a1 a2 | g kv txn -; g kv put a3 ''; puts b1 b2 | g kv txn -; g kv put b3 ''
         puts x y | g kv txn --entity users/ann -"#,
@@ -260,7 +260,7 @@ async fn a_watch_command_over_merged_shards_prints_its_token() {
     let sh = Shell::new(&cluster.addresses());
     let lower = split(&cluster, "b").await;
     // Both writes get the same revision.
-    sh.run("g kv scan a c --print-snapshot 2>&1 | cut -d' ' -f2 >token; g kv put a1 ''; g kv put b1 ''");
+    sh.run("g kv scan a c --print-snapshot 2>&1 >/dev/null | token >token; g kv put a1 ''; g kv put b1 ''");
     merge(&cluster, lower).await;
     let resumed = sh.run(
         r#"g kv watch a c --snapshot $(cat token) --count 1 >seen 2>said

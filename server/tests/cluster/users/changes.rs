@@ -134,18 +134,18 @@ async fn only_a_compacted_position_is_reset() {
 async fn the_command_line_and_json_list_and_then_follow() {
     let (cluster, sh, client) = three_regions().await;
     let ann = client.entity("users", "ann").unwrap();
-    sh.run("g kv --entity users/ann --read stale scan --prefix m/ --print-token 2>token");
+    sh.run("g kv --entity users/ann --read stale scan --prefix m/ --print-token 2>said");
     for (region, value) in REGIONS.into_iter().rev().zip(["1", "2", "3"]) {
         ann.put("m/1", value).await.unwrap();
         ann.move_to(region).await.unwrap();
     }
-    let printed = sh.run("g kv --entity users/ann changes m/ --resume $(cut -d' ' -f2 token) --count 3");
+    let printed = sh.run("g kv --entity users/ann changes m/ --resume $(token said) --count 3");
     assert_eq!(printed, "put\tm/1\t1\nput\tm/1\t2\nput\tm/1\t3\n");
     sh.expect(64, "needs --entity", "g kv changes");
     sh.expect(
         1,
         "another entity",
-        "g kv --entity users/bob changes --resume $(cut -d' ' -f2 token)",
+        "g kv --entity users/bob changes --resume $(token said)",
     );
 
     let address = &cluster.hosts[1].address;

@@ -158,7 +158,7 @@ async fn long_scans_read_many_pages_at_once() {
 async fn the_command_line_and_json_list_and_then_watch() {
     let (cluster, sh, _client) = three_regions().await;
     sh.run("g kv --entity users/ann put cart 1; g kv --entity users/bob --passive put cart 2");
-    let listed = sh.run("g collection scan users --print-snapshot 2>token");
+    let listed = sh.run("g collection scan users --print-snapshot 2>said");
     assert_eq!(listed, "users/ann\tcart\t1\nusers/bob\tcart\t2\n");
     for from in ["bob", "users/bob"] {
         assert_eq!(
@@ -170,7 +170,7 @@ async fn the_command_line_and_json_list_and_then_watch() {
     let slots = &sh.json("g collection list --count --json")["collections"][0]["slots"];
     assert_eq!([0, 1, 2].map(|slot| &slots[slot]["entities"]), [1, 0, 1]);
     sh.run(r#"g kv --entity users/ann put cart 3; echo '{"then": [{"destroy": "users/ann"}]}' | g kv txn -"#);
-    let watched = sh.run("g collection watch users --snapshot $(cut -d' ' -f2 token) --count 2");
+    let watched = sh.run("g collection watch users --snapshot $(token said) --count 2");
     assert_eq!(watched, "put\tusers/ann\tcart\t3\ndelete\tusers/ann\tcart\n");
 
     let post = async |method: &str, request: Value| {
