@@ -70,8 +70,9 @@ async fn an_entity_is_followed_and_still_found_while_its_region_is_down() {
     let Some(browser) = Browser::start().await else {
         return;
     };
-    let (mut cluster, address) = (Cluster::processes(4), free_address());
-    for (host, region) in cluster.hosts.iter_mut().zip(["eu", "us", "ap", "ap"]) {
+    let (mut cluster, address) = (Cluster::processes(3), free_address());
+    // Only the home at which she arrives knows of her move, so `ap` has no second host for the home to move to yet.
+    for (host, region) in cluster.hosts.iter_mut().zip(["eu", "us", "ap"]) {
         host.region = region;
         host.settings.push("profiler.window_ms=4000".to_owned());
     }
@@ -81,7 +82,6 @@ async fn an_entity_is_followed_and_still_found_while_its_region_is_down() {
     cluster.launch().await;
     admin(&cluster, &["rules", "set", "--survive", "zone"]);
     crate::collections::create(&cluster.admin()).await;
-    // Only the home at which she arrives knows of her move.
     eventually("the hosts are balanced", || async {
         let status = cluster
             .admin()
@@ -119,6 +119,13 @@ async fn an_entity_is_followed_and_still_found_while_its_region_is_down() {
     browser
         .expect("#followed", &["An entity of users moved from eu to ap"])
         .await;
+    // The page shows one answer to a search, and the home hears of a move separately.
+    eventually("her home has heard of the move", || async {
+        let found = cluster.admin().explain_entity("users", "ann").await;
+        let reason = found.map_err(|error| error.to_string())?.reason;
+        reason.contains("it moved from").then_some(()).ok_or(reason)
+    })
+    .await;
     search(&browser, "users/ann").await;
     browser
         .expect(
@@ -138,6 +145,7 @@ async fn an_entity_is_followed_and_still_found_while_its_region_is_down() {
 
     admin(&cluster, &["pause", "balance"]);
     admin(&cluster, &["pause", "model"]);
+    add_host_in_ap(&mut cluster).await;
     gather_quorum_in_ap(&cluster).await;
     cluster.hosts[2].kill();
     cluster.hosts[3].kill();
@@ -158,8 +166,26 @@ async fn an_entity_is_followed_and_still_found_while_its_region_is_down() {
     );
 }
 
-/// Gives both hosts of `ap` a vote in its slot, which is the first, unless the planner has done so. The directory has
-/// to have left the region by then.
+async fn add_host_in_ap(cluster: &mut Cluster) {
+    let new = cluster.add_host();
+    cluster.hosts[new].region = "ap";
+    cluster.hosts[new].settings = cluster.hosts[2].settings.clone();
+    cluster.hosts[new].start("");
+    eventually("it has joined", || async {
+        let hosts = cluster
+            .admin()
+            .hosts()
+            .await
+            .map_err(|error| error.to_string())?
+            .hosts;
+        (hosts.len() == cluster.hosts.len())
+            .then_some(())
+            .ok_or(format!("{hosts:?}"))
+    })
+    .await;
+}
+
+/// Gives both hosts of `ap` a vote in its slot, which is the first. The directory must keep its quorum elsewhere.
 async fn gather_quorum_in_ap(cluster: &Cluster) {
     let admin = cluster.admin();
     eventually("the slot of `ap` has two voters there", || async {
