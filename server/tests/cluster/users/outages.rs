@@ -7,6 +7,7 @@ use bytes::Bytes;
 use client::entity::{Change, Collection, CollectionFrom, CollectionWatch};
 use client::proto::InitRequest;
 use client::{Client, ReadError};
+use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::support::REGIONS;
@@ -26,13 +27,6 @@ impl Follower {
             watch: users.watch(from).await.unwrap(),
             values: BTreeMap::new(),
         }
-    }
-
-    async fn resume(&mut self, users: &Collection) {
-        self.watch = users
-            .watch(CollectionFrom::Token(self.watch.token()))
-            .await
-            .unwrap();
     }
 
     fn lacking(&self) -> Vec<&str> {
@@ -65,6 +59,33 @@ impl Follower {
     }
 }
 
+/// Reads the watches while `work` runs. One that is not read keeps nothing, and its token ages past the retention period.
+async fn while_reading<T>(followers: &mut [Follower], work: impl Future<Output = T>) -> T {
+    let reading = followers.iter_mut().map(async |follower| {
+        loop {
+            follower.read().await;
+        }
+    });
+    tokio::select! {
+        output = work => output,
+        _ = join_all(reading) => unreachable!("reading does not end"),
+    }
+}
+
+/// Takes the tokens now, and resumes from them after `work`. What the earlier watches read meanwhile is discarded.
+async fn resume_after(followers: &mut Vec<Follower>, users: &Collection, work: impl Future<Output = ()>) {
+    let saved = Vec::from_iter(followers.iter().map(|it| (it.watch.token(), it.values.clone())));
+    let resume = async |(token, values)| Follower {
+        values,
+        ..Follower::new(users, CollectionFrom::Token(token)).await
+    };
+    let resuming = async {
+        work.await;
+        join_all(saved.into_iter().map(&resume)).await
+    };
+    *followers = while_reading(followers, resuming).await;
+}
+
 /// Without copies, so that each slot is lost with its host. Also returns a host that has only its slot.
 async fn three_lone_regions() -> (Cluster, Client, usize) {
     let mut cluster = Cluster::processes(3);
@@ -91,18 +112,17 @@ async fn three_lone_regions() -> (Cluster, Client, usize) {
     (cluster, client, 1 + usize::from(has_directory))
 }
 
-/// Changes `stays` until what it had at first has expired.
-async fn outlast_retention(client: &Client, followers: &mut [&mut Follower]) {
+/// Changes `stays` until what it had at first has expired, and returns its last value.
+async fn outlast_retention(client: &Client) -> String {
     let (key, stays) = ("users/at/000/stays\0k", client.entity("users", "stays").unwrap());
     let began = client.get(key).await.unwrap().revision;
     let started = Instant::now();
-    for count in 0..u32::MAX {
+    let mut count = 0;
+    loop {
+        count += 1;
         stays.put("k", count.to_string()).await.unwrap();
-        for follower in followers.iter_mut() {
-            follower.until("stays", &count.to_string()).await;
-        }
         if matches!(client.get_at(key, began).await, Err(ReadError::Compacted { .. })) {
-            return;
+            return count.to_string();
         }
         assert!(started.elapsed() < PATIENCE, "the slot's history is still kept");
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -131,40 +151,52 @@ async fn a_watch_goes_on_begins_and_resumes_without_a_region_and_catches_up() {
     client.flush().await;
     cluster.hosts[lost].kill();
 
-    let mut old = Follower::new(&users, CollectionFrom::Snapshot(snapshot)).await;
+    let mut followers = vec![Follower::new(&users, CollectionFrom::Snapshot(snapshot)).await];
     drop(kept);
-    let mut new = Follower::new(&users, CollectionFrom::Now).await;
-    comes.put("k", "during").await.unwrap();
-    outlast_retention(&client, &mut [&mut old, &mut new]).await;
-    for follower in [&mut old, &mut new] {
-        follower.resume(&users).await;
-        stays.put("k", "resumed").await.unwrap();
-        follower.until("stays", "resumed").await;
+    let new = while_reading(&mut followers, Follower::new(&users, CollectionFrom::Now)).await;
+    followers.push(new);
+    let outlasting = async {
+        comes.put("k", "during").await.unwrap();
+        outlast_retention(&client).await
+    };
+    let last = while_reading(&mut followers, outlasting).await;
+    join_all(followers.iter_mut().map(|it| it.until("stays", &last))).await;
+
+    resume_after(&mut followers, &users, async {}).await;
+    while_reading(&mut followers, stays.put("k", "resumed"))
+        .await
+        .unwrap();
+    join_all(followers.iter_mut().map(|it| it.until("stays", "resumed"))).await;
+    for follower in &followers {
         assert!(follower.lacking().contains(&far), "{:?}", follower.lacking());
     }
-    assert!(!old.values.contains_key("comes"));
-    assert_eq!(new.values["comes"], ["during"]);
+    assert!(!followers[0].values.contains_key("comes"));
+    assert_eq!(followers[1].values["comes"], ["during"]);
 
-    cluster.hosts[lost].start("");
-    for entity in [&stuck, &comes, &goes] {
-        entity.put("k", "after").await.unwrap();
-    }
-    for (follower, histories) in [
-        (
-            &mut old,
-            ["before after", "before arrived during after", "before after"],
-        ),
-        (&mut new, ["after", "during after", "after"]),
-    ] {
-        follower.resume(&users).await;
-        for (id, history) in ["stuck", "comes", "goes"].into_iter().zip(histories) {
-            follower.until(id, "after").await;
-            assert_eq!(follower.values[id], Vec::from_iter(history.split(' ')), "{id}");
+    let returning = async {
+        cluster.hosts[lost].start("");
+        for entity in [&stuck, &comes, &goes] {
+            entity.put("k", "after").await.unwrap();
         }
-        while !follower.lacking().is_empty() {
-            follower.read().await;
-        }
-    }
+    };
+    resume_after(&mut followers, &users, returning).await;
+    let histories = [
+        ["before after", "before arrived during after", "before after"],
+        ["after", "during after", "after"],
+    ];
+    let catching_up = followers
+        .iter_mut()
+        .zip(histories)
+        .map(async |(follower, histories)| {
+            for (id, history) in ["stuck", "comes", "goes"].into_iter().zip(histories) {
+                follower.until(id, "after").await;
+                assert_eq!(follower.values[id], Vec::from_iter(history.split(' ')), "{id}");
+            }
+            while !follower.lacking().is_empty() {
+                follower.read().await;
+            }
+        });
+    join_all(catching_up).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
