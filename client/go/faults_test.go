@@ -67,12 +67,31 @@ func TestUnknownOutcomes(t *testing.T) {
 	fails(t, errorOf(client.Get(ctx, "k")), ErrNoSpace)
 	fails(t, client.Transact(ctx, func(tx *Tx) error { tx.Delete("k"); return nil }), ErrNoSpace, ErrMaybeApplied)
 
-	silent := fake(t, func(string, map[string]any) (int, string) { return 0, "" })
-	fails(t, connect(300*time.Millisecond, silent).Put(ctx, "k", nil), ErrUnavailable, ErrMaybeApplied)
-	short, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	err := unanswered(t, func(silent string) error { return connect(300*time.Millisecond, silent).Put(ctx, "k", nil) })
+	fails(t, err, ErrUnavailable, ErrMaybeApplied)
+	err = unanswered(t, func(silent string) error {
+		short, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+		defer cancel()
+		return connect(patience, silent).Put(short, "k", nil)
+	})
+	fails(t, err, context.DeadlineExceeded, ErrMaybeApplied)
+	expired, cancel := context.WithTimeout(ctx, 0)
 	defer cancel()
-	fails(t, connect(patience, silent).Put(short, "k", nil), context.DeadlineExceeded, ErrMaybeApplied)
-	fails(t, connect(patience, silent).Put(short, "k", nil), context.DeadlineExceeded)
+	silent := fake(t, func(string, map[string]any) (int, string) { return 0, "" })
+	fails(t, connect(patience, silent).Put(expired, "k", nil), context.DeadlineExceeded)
+}
+
+// unanswered returns the error of a call that has reached a silent host. A short timeout can pass before that.
+func unanswered(t *testing.T, call func(silent string) error) (err error) {
+	eventually(t, func() bool {
+		var reached atomic.Bool
+		err = call(fake(t, func(string, map[string]any) (int, string) {
+			reached.Store(true)
+			return 0, ""
+		}))
+		return reached.Load()
+	})
+	return err
 }
 
 func TestRefusedConnectionKeepsAnUnknownOutcome(t *testing.T) {

@@ -422,33 +422,35 @@ fn the_monotonic_clock_jumps_forward_only() {
 fn clocks_and_waits_run_at_the_rate_ordered_without_a_step() {
     let bench = Bench::new();
     let mut probe = bench.probe();
-    let start = probe.number("mono");
     let true_start = Instant::now();
+    let start = probe.number("mono");
     bench
         .control
-        .set_monotonic_clock(Clock::Rate { ppm: 9_000_000 })
+        .set_monotonic_clock(Clock::Rate { ppm: 99_000_000 })
         .expect("order");
     bench
         .control
-        .set_wall_clock(Clock::Rate { ppm: 9_000_000 })
+        .set_wall_clock(Clock::Rate { ppm: 99_000_000 })
         .expect("order");
-    assert!(seconds(probe.number("mono") - start) < 10.0 * true_start.elapsed().as_secs_f64() + 0.1);
+    assert!(seconds(probe.number("mono") - start) < 100.0 * true_start.elapsed().as_secs_f64() + 0.1);
     for wait in ["sleep", "epoll", "poll", "futex", "condition"] {
         let started = Instant::now();
-        let shown = probe.number(&format!("{wait} 5000"));
+        let shown = probe.number(&format!("{wait} 50000"));
         let (shown, truly) = (seconds(shown), started.elapsed().as_secs_f64());
-        assert!(shown >= 4.99, "{wait} took {shown} s by its own clock");
-        assert!((0.45..2.5).contains(&truly), "{wait} took {truly} s");
+        assert!(shown >= 49.9, "{wait} took {shown} s by its own clock");
+        assert!((0.45..25.0).contains(&truly), "{wait} took {truly} s");
     }
     assert!(bench.counters().waits_bent > 0);
+    let asked = Instant::now();
     let ahead = seconds(probe.number("wall") - true_wall());
     bench
         .control
         .set_wall_clock(Clock::Rate { ppm: 0 })
         .expect("order");
     let still_ahead = seconds(probe.number("wall") - true_wall());
+    let between = asked.elapsed().as_secs_f64();
     assert!(
-        ahead > 15.0 && (0.0..9.0).contains(&(still_ahead - ahead)),
+        ahead > 150.0 && (-between..100.0 * between).contains(&(still_ahead - ahead)),
         "{ahead} {still_ahead}"
     );
     probe.kill();
@@ -466,17 +468,17 @@ fn a_wait_notices_that_its_clock_jumped() {
         let mut probe = bench.probe();
         let waits = bench.counters().waits_bent;
         let started = Instant::now();
-        probe.send(&format!("{wait} 60000"));
+        probe.send(&format!("{wait} 600000"));
         while bench.counters().waits_bent == waits {
             thread::yield_now();
         }
         bench
             .control
-            .set_monotonic_clock(Clock::JumpForward(Duration::from_secs(61)))
+            .set_monotonic_clock(Clock::JumpForward(Duration::from_secs(601)))
             .expect("order");
         let shown: i64 = probe.answer().parse().expect("a number");
-        assert!(seconds(shown) >= 60.0, "{wait}");
-        assert!(started.elapsed() < Duration::from_secs(30), "{wait}");
+        assert!(seconds(shown) >= 600.0, "{wait}");
+        assert!(started.elapsed() < Duration::from_secs(60), "{wait}");
         probe.kill();
     }
 }

@@ -1,6 +1,6 @@
 //! Bad input gets a clear error and loses nothing.
 
-use super::harness::{Cluster, contents, eventually, free_address, godwit};
+use super::harness::{Cluster, PATIENCE, contents, eventually, free_address, godwit};
 
 fn serve(folder: &std::path::Path, more: &[&str]) -> (Option<i32>, String, String) {
     let data = format!("--data-dir={}", folder.display());
@@ -60,10 +60,11 @@ async fn a_client_of_another_cluster_and_oversize_pairs_are_refused() {
     let endpoints = [cluster.hosts[0].address.clone()];
     let foreign = client::ClientConfig {
         cluster_id: Some("another".into()),
-        deadline: std::time::Duration::from_secs(3),
+        deadline: 10 * PATIENCE,
         ..client::ClientConfig::new(endpoints)
     };
-    let refused = client::Client::connect(foreign).await.expect_err("refused");
+    let connected = tokio::time::timeout(PATIENCE, client::Client::connect(foreign)).await;
+    let refused = connected.expect("it does not try again").expect_err("refused");
     assert!(refused.to_string().contains("cluster"), "{refused}");
 
     let client = cluster.client().await;

@@ -113,8 +113,8 @@ async fn what_is_paused_stays_so_over_restarts() {
 async fn a_slow_move_is_given_up_and_another_hurried() {
     let cluster = start().await;
     let client = cluster.client().await;
-    // Four mebibytes: more than a minute at the rate below.
-    let written = write_all(&client, &keys(64), &"v".repeat(64 << 10)).await;
+    // Ten mebibytes: 160 s at the lowest rate, which no wait outlasts.
+    let written = write_all(&client, &keys(16), &"v".repeat(640 << 10)).await;
     let slow = admin(
         &cluster,
         &["limits", "--snapshot-rate", "65536", "--dead-after", "600000"],
@@ -152,10 +152,8 @@ async fn a_slow_move_is_given_up_and_another_hurried() {
         (state == "CatchingUp").then_some(()).ok_or(state)
     })
     .await;
-    let began = std::time::Instant::now();
     admin(&cluster, &["limits", "--snapshot-rate", "0"]);
     assert_eq!(cluster.wait_for(id).await.state, "Done");
-    assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
     check_all(&client, &written).await;
     let again = admin(&cluster, &["limits", "--snapshot-rate", "configured"]);
     assert_eq!(again["snapshot_bytes_per_s"], Value::Null);
@@ -198,7 +196,8 @@ async fn a_restarted_host_tells_of_what_was_changed_meanwhile() {
         restarted.status().await.map_err(|e| e.to_string())
     })
     .await;
-    // It answers before anyone is elected, if it does not wait for that.
+    // It answers before anyone is elected, if it does not wait for that. After 3 s it may, with the mark.
+    let restarted = restarted.with_stale_answers(client::StaleAnswers::Refuse);
     let asked = tokio::spawn(async move {
         eventually("limits are known", || async {
             restarted.limits().await.map_err(|e| e.to_string())

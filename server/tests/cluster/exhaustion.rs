@@ -230,12 +230,19 @@ async fn watches_are_limited_over_all_clients() {
     let watch = async |client: &Client| client.watch(KeyRange::all(), WatchOptions::default()).await;
     let first = watch(&cluster.client().await).await.unwrap();
     let other = cluster.client().await;
-    let refusal = watch(&other.clone().with_deadline(SHORT_DEADLINE))
-        .await
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(refusal.contains("allows 1 (watch.host_watches_max)"), "{refusal}");
+    // A watch may run out of time before its host answers, but none may begin.
+    eventually("the refusal names the limit", || async {
+        let refusal = watch(&other.with_deadline(SHORT_DEADLINE))
+            .await
+            .err()
+            .unwrap()
+            .to_string();
+        refusal
+            .contains("allows 1 (watch.host_watches_max)")
+            .then_some(())
+            .ok_or(refusal)
+    })
+    .await;
     drop(first);
     watch(&other).await.unwrap();
 }

@@ -30,7 +30,7 @@ async fn a_full_disk_stops_the_host_and_loses_nothing_acknowledged() {
         error.contains("the log failed") || error.contains("a replica failed"),
         "{error}"
     );
-    let off = move || host.runtime.shutdown_timeout(Duration::from_secs(5));
+    let off = move || host.runtime.shutdown_timeout(super::harness::PATIENCE);
     tokio::task::spawn_blocking(off).await.unwrap();
     disk.limit_writes(None);
     disk.crash();
@@ -60,8 +60,12 @@ async fn a_failed_sync_stops_the_host_and_loses_nothing_acknowledged() {
         disk.mend();
         let ended = tokio::time::timeout(super::harness::PATIENCE, &mut host.ended).await;
         let error = ended.expect("the host stops").unwrap().unwrap_err().to_string();
-        assert!(error.contains("failed"), "sync {nth}: {error}");
-        let off = move || host.runtime.shutdown_timeout(Duration::from_secs(5));
+        // Which file's sync fails depends on timing, and each has its own words.
+        assert!(
+            error.contains("failed") || error.contains("Input/output error"),
+            "sync {nth}: {error}"
+        );
+        let off = move || host.runtime.shutdown_timeout(super::harness::PATIENCE);
         tokio::task::spawn_blocking(off).await.unwrap();
         disk.crash();
         let host = power_on(&disk, 0, &addresses, nth + 1);

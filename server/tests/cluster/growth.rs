@@ -1,25 +1,50 @@
 //! A host that joins gets its share without waiting for a window to end.
 
-use std::time::{Duration, SystemTime};
+use std::time::UNIX_EPOCH;
 
-use super::harness::{Cluster, eventually, eventually_within};
+use client::AdminError;
+use client::proto::CloseWindowRequest;
 
-const WINDOW_S: u64 = 20;
+use super::harness::{Cluster, PATIENCE, eventually};
+
+/// A day, which no wait here outlasts.
+const WINDOW_S: u64 = 86_400;
+
+/// Ends the two windows before the open one, since a small cluster is not balanced before it has seen two.
+async fn end_earlier_windows(cluster: &Cluster) {
+    let admin = cluster
+        .client()
+        .await
+        .with_deadline(PATIENCE)
+        .admin_client()
+        .unwrap();
+    eventually("the balancer has begun", || async {
+        let status = admin.status().await.map_err(|error| error.to_string())?;
+        let has_begun = status.balancer.as_ref().is_some_and(|it| !it.policy.is_empty());
+        has_begun.then_some(()).ok_or(format!("{status:?}"))
+    })
+    .await;
+    let open = UNIX_EPOCH.elapsed().unwrap().as_secs() / WINDOW_S;
+    for window in [open - 2, open - 1] {
+        eventually("a window ends", || async {
+            match admin
+                .close_window(CloseWindowRequest { window, settle_ms: 0 })
+                .await
+            {
+                // An earlier call has ended it.
+                Ok(_) | Err(AdminError::Refused { .. }) => Ok(()),
+                Err(error) => Err(error.to_string()),
+            }
+        })
+        .await;
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn balance_proposes_within_a_window_and_does_not_overshoot() {
     let setting = format!("profiler.window_ms={WINDOW_S}000");
     let mut cluster = Cluster::start_with(3, 8, &[&setting]).await;
-    let window = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / WINDOW_S;
-    let third = window() + 2;
-    eventually_within(
-        Duration::from_secs(3 * WINDOW_S),
-        "two windows have ended",
-        || async { (window() >= third).then_some(()).ok_or_else(String::new) },
-    )
-    .await;
-    // After the plan that opens the window.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    end_earlier_windows(&cluster).await;
     let new = cluster.add_host();
     cluster.hosts[new].settings = vec![setting];
     cluster.hosts[new].start("");
@@ -32,11 +57,6 @@ async fn balance_proposes_within_a_window_and_does_not_overshoot() {
                 .filter(|known| known.kind == "move" && known.origin == "balance"),
         )
     };
-    eventually("a move is proposed", || async {
-        moves().await.pop().ok_or_else(String::new)
-    })
-    .await;
-    assert_eq!(window(), third);
     eventually("a quarter of the replicas have moved", || async {
         let moves = moves().await;
         let done = moves

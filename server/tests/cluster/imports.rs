@@ -407,10 +407,14 @@ async fn a_lack_of_memory_is_met_with_single_writes_before_it_ends_the_import() 
     host.kill();
     host.settings.push("limits.memory_bytes_max=12MiB".to_owned());
     host.start("");
+    // An import may run out of time before its host answers, but none may succeed.
     let said = sh.run(
         "retry g kv count; until { g admin alarms || true; } | grep NOMEMORY >&2; do sleep 0.1; done
          { echo key,value; seq -f %g,v 2000; } >rows
-         if g kv import rows --deadline-ms 3000 2>&1; then exit 1; fi",
+         until grep -qs 'key by key' said && grep -q '(line 2)' said; do
+             if g kv import rows --deadline-ms 3000 2>said; then exit 1; fi
+         done
+         cat said",
     );
     for part in [
         "continuing key by key",

@@ -10,6 +10,8 @@ use super::reshaping::{merge, split};
 const TTL: Duration = Duration::from_millis(1_500);
 /// Of a lease that is kept on a busy machine.
 const KEPT_TTL: Duration = Duration::from_secs(3);
+/// Of a lease that must outlast two calls on a busy machine.
+const ROOMY_TTL: Duration = Duration::from_millis(4_500);
 
 async fn exists(client: &Client, key: &str) -> bool {
     client.get(key.to_owned()).await.unwrap().pair.is_some()
@@ -77,14 +79,14 @@ async fn keys_stay_while_their_lease_is_kept_and_go_afterwards_whoever_leads() {
 async fn a_lease_lasts_at_least_as_long_as_it_says() {
     let cluster = Cluster::start(3, 1).await;
     let client = cluster.client().await;
-    for _ in 0..3 {
-        let lease = client.lease(TTL);
+    let outlasts = async |key: &'static str| {
+        let lease = client.lease(ROOMY_TTL);
         let mut watch = client
-            .watch(KeyRange::all(), WatchOptions::default())
+            .watch(KeyRange::prefix(key), WatchOptions::default())
             .await
             .unwrap();
         // The grant itself may take a while; the put comes after it, so it is the earlier bound.
-        lease.put("k", "v").await.unwrap();
+        lease.put(key, "v").await.unwrap();
         let sent = Instant::now();
         lease.keep().await.unwrap();
         let gone = async {
@@ -96,8 +98,9 @@ async fn a_lease_lasts_at_least_as_long_as_it_says() {
             }
         };
         let lasted = tokio::time::timeout(PATIENCE, gone).await.unwrap();
-        assert!(lasted >= TTL, "it lasted {lasted:?}");
-    }
+        assert!(lasted >= ROOMY_TTL, "it lasted {lasted:?}");
+    };
+    futures_util::future::join_all(["a", "b", "c"].map(&outlasts)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -300,12 +300,16 @@ async fn a_drain_that_cannot_go_on_says_what_it_waits_for() {
         }
     })
     .await;
-    let (code, _, error) = admin(&cluster, down, &["drain", &named, "--wait", "--timeout", "5"]).await;
-    assert_eq!(code, Some(1));
-    assert!(
-        error.contains("shard 1: no other host is up and can take it"),
-        "{error}"
-    );
+    // A wait may end before the controller has looked, but none may succeed.
+    eventually("the wait names what is stuck", || async {
+        let (code, _, error) = admin(&cluster, down, &["drain", &named, "--wait", "--timeout", "2"]).await;
+        assert_eq!(code, Some(1));
+        error
+            .contains("shard 1: no other host is up and can take it")
+            .then_some(())
+            .ok_or(error)
+    })
+    .await;
     eventually("its homes are elsewhere all the same", || async {
         let drained = &hosts(&cluster, down).await[&id];
         match (drained.state.as_str(), drained.homes, drained.replicas) {

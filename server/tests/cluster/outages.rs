@@ -14,10 +14,11 @@ async fn a_leader_that_is_cut_off_says_so_to_watchers_probes_and_operators() {
     cluster.launch().await;
     let client = cluster.client().await;
     let impatient = client.clone().with_deadline(Duration::from_secs(5));
-    let mut watch = impatient
-        .watch(KeyRange::all(), WatchOptions::default())
-        .await
-        .unwrap();
+    let mut watch = eventually("a watch begins within its short deadline", || async {
+        let begun = impatient.watch(KeyRange::all(), WatchOptions::default()).await;
+        begun.map_err(|error| error.to_string())
+    })
+    .await;
     let home = cluster.index_of(cluster.shards().await[0].home).await;
     let signal_others = |name| (1..3).for_each(|offset| cluster.hosts[(home + offset) % 3].signal(name));
     signal_others("STOP");

@@ -61,7 +61,7 @@ async fn a_power_cut_of_all_hosts_loses_nothing_acknowledged() {
         let off = move || {
             hosts
                 .into_iter()
-                .for_each(|host| host.runtime.shutdown_timeout(Duration::from_secs(5)))
+                .for_each(|host| host.runtime.shutdown_timeout(super::harness::PATIENCE))
         };
         tokio::task::spawn_blocking(off).await.unwrap();
         unacknowledged.abort();

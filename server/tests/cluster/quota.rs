@@ -120,7 +120,7 @@ async fn a_follower_without_space_refuses_what_adds_and_nothing_else() {
     let cluster = start().await;
     let full = cluster.admin_of(&[1]).status().await.unwrap().host_id;
     lead_elsewhere(&cluster, full).await;
-    let client = cluster.client().await.with_deadline(Duration::from_secs(5));
+    let client = cluster.client().await.with_deadline(PATIENCE);
     wait_for_no_alarms(&cluster.hosts[0].address).await;
     let written = fill(&client).await;
     assert!(written > 50, "{written} values");

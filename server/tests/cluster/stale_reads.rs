@@ -6,8 +6,10 @@ use client::{Client, ClientConfig, ReadMode};
 
 use super::harness::{Cluster, eventually, godwit};
 
-/// Longer than anything here takes but the test's own waiting.
-const STALENESS: Duration = Duration::from_secs(10);
+/// Longer than a test takes.
+const STALENESS: Duration = Duration::from_secs(900);
+/// The test waits until this has passed.
+const SHORT_STALENESS: Duration = Duration::from_secs(2);
 
 /// A client next to a host.
 async fn client_near(cluster: &Cluster, host: usize) -> Client {
@@ -58,19 +60,15 @@ async fn a_replica_serves_what_it_knew_a_moment_ago_and_no_longer() {
         None,
         "a linearizable read needs a quorum"
     );
+    let recent = client.with_read_mode(ReadMode::Stale(SHORT_STALENESS));
     eventually("what is known is too old", || async {
-        match value(&hasty(&stale)).await {
+        match value(&hasty(&recent)).await {
             None => Ok(()),
             Some(value) => Err(value),
         }
     })
     .await;
-    assert_eq!(
-        value(&client.with_read_mode(ReadMode::Stale(STALENESS * 100)))
-            .await
-            .as_deref(),
-        Some("two")
-    );
+    assert_eq!(value(&stale).await.as_deref(), Some("two"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::{Client, ClientConfig};
 
 use super::support::Site;
-use crate::harness::until;
+use crate::harness::{PATIENCE, until};
 
 impl Site {
     /// The first host misses a split, and is recovered while the two others are down.
@@ -95,7 +95,7 @@ async fn a_backup_does_not_fall_back_on_the_old_placement_group_in_silence() {
 async fn a_client_that_has_used_the_new_group_does_not_go_back() {
     let mut site = Site::recovered_before_a_split().await;
     let config = ClientConfig {
-        deadline: Duration::from_secs(8),
+        deadline: PATIENCE,
         ..ClientConfig::new(site.0.addresses())
     };
     let client = Client::connect(config).await.unwrap();
@@ -103,7 +103,8 @@ async fn a_client_that_has_used_the_new_group_does_not_go_back() {
     site.kill(&[0]);
     site.restart(&[1, 2]);
     site.assert_holds(1, "lost").await;
-    let (read, written) = tokio::join!(client.get("apple"), client.put("apple", "astray"));
+    let hasty = client.with_deadline(Duration::from_secs(8));
+    let (read, written) = tokio::join!(hasty.get("apple"), hasty.put("apple", "astray"));
     assert!(read.is_err() && written.is_err(), "{read:?} {written:?}");
     site.assert_holds(1, "lost").await;
 }

@@ -309,12 +309,22 @@ async fn errors_say_what_to_do() {
     );
     let huge = store.put(put("k", &"v".repeat(5 << 20))).await.unwrap_err();
     assert_eq!(details(huge), (Code::OutOfRange, "TOO_LARGE no false".to_owned()));
-    let mut waiting = tonic::Request::new(LockRequest {
-        name: "l".into(),
-        ..Default::default()
-    });
-    waiting.set_timeout(Duration::from_secs(3));
-    let queued = store.lock(waiting).await.unwrap_err();
+    // The client's own timer may end a call first, which leaves no details.
+    let queued = eventually("the host answers before the deadline", || async {
+        let mut waiting = tonic::Request::new(LockRequest {
+            name: "l".into(),
+            ..Default::default()
+        });
+        waiting.set_timeout(Duration::from_secs(3));
+        let status = store.clone().lock(waiting).await.unwrap_err();
+        let text = status.to_string();
+        status
+            .metadata()
+            .contains_key("godwit-reason")
+            .then_some(status)
+            .ok_or(text)
+    })
+    .await;
     assert_eq!(
         details(queued),
         (Code::DeadlineExceeded, "STILL_QUEUED here false".to_owned())

@@ -129,8 +129,13 @@ async fn an_election_spans_all_apis_and_its_calls_can_be_repeated() {
     assert_fails(store.lock(short).await, Code::InvalidArgument, "from a second");
 
     let body = r#"{"name": "bA==", "ttlMs": 600000, "requestId": "b"}"#;
-    let late = fetch(address, "POST /v1/Lock", &[("grpc-timeout", "2S")], body).await;
-    assert_eq!(late.0, 504, "{late:?}");
+    // A call may run out of time before it has queued.
+    eventually("a call ends in the queue", || async {
+        let (status, reply) = fetch(address, "POST /v1/Lock", &[("grpc-timeout", "2S")], body).await;
+        assert_eq!(status, 504, "{reply}");
+        reply.contains("STILL_QUEUED").then_some(()).ok_or(reply)
+    })
+    .await;
     wait_for_waiters(&client, 1).await;
     sh.run(&format!("g elect proclaim l {first} a2"));
     assert_eq!(sh.run("g elect leader l"), format!("{first}\ta2\n"));
