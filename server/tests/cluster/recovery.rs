@@ -27,7 +27,6 @@ impl Loss {
     /// `points` are fail points at which each host would end itself.
     async fn start(points: &str) -> Self {
         let mut cluster = Cluster::processes(HOSTS);
-        cluster.hosts[0].settings = vec!["balancer.dead_after_ms=1000".to_owned()];
         cluster.hosts.iter_mut().for_each(|host| host.start(points));
         cluster.init(SHARDS).await;
         cluster.wait_until_settled(SHARDS as usize).await;
@@ -47,6 +46,12 @@ impl Loss {
     }
 
     async fn strike(&mut self) {
+        // Any earlier, a host that stalls would be given up, and its replicas replaced.
+        eventually("hosts are given up soon", || async {
+            let (code, _, error) = self.admin(&["limits", "--dead-after", "1s"]).await;
+            (code == Some(0)).then_some(()).ok_or(error)
+        })
+        .await;
         self.dead.iter().for_each(|host| self.cluster.hosts[*host].kill());
         eventually("the two are declared dead", || async {
             let hosts = self.hosts().await;
