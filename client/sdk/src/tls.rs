@@ -1,7 +1,7 @@
 //! TLS and logins, as a [`Connector`].
 //!
 //! ```no_run
-//! use client::{Client, ClientConfig, tls::TlsConnector};
+//! use godwit_client::{Client, ClientConfig, tls::TlsConnector};
 //!
 //! # async fn connect() -> Result<Client, Box<dyn std::error::Error>> {
 //! let tls = TlsConnector::with_certificate("certs", "ann")?;

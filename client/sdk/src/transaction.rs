@@ -9,7 +9,7 @@ use crate::txn::SnapshotToken;
 /// A transaction to be made. Its keys may lie in any shards.
 ///
 /// ```
-/// # use client::{Action, Compare, Transaction};
+/// # use godwit_client::{Action, Compare, Transaction};
 /// let transfer = Transaction::new()
 ///     .when(Compare::value("account/1", "30"))
 ///     .when(Compare::exists("account/2"))

@@ -17,7 +17,6 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ("client/wire", BTreeSet::new()),
         ("client/tls", BTreeSet::new()),
         ("client/sdk", BTreeSet::from(["wire", "tls"])),
-        ("client", BTreeSet::from(["client"])),
         ("server/certs", BTreeSet::from(["tls"])),
         ("raft", BTreeSet::from(["storage", "placement", "wire"])),
         ("ml/table", BTreeSet::new()),
@@ -374,7 +373,7 @@ fn redb_is_named_in_one_module() {
 
 #[test]
 fn the_s3_library_is_named_in_one_module() {
-    for krate in allowed().into_keys().filter(|krate| *krate != "client") {
+    for krate in allowed().into_keys() {
         let module = if krate == "server/bucket" { "s3" } else { "none" };
         names_only_in(krate, "object_store", module);
     }
@@ -382,9 +381,7 @@ fn the_s3_library_is_named_in_one_module() {
 
 #[test]
 fn openraft_is_named_in_one_crate() {
-    // `client` has no `src`: it only re-exports `client/sdk`.
-    let is_checked = |krate: &&str| !["raft", "client"].contains(krate);
-    for krate in allowed().into_keys().filter(is_checked) {
+    for krate in allowed().into_keys().filter(|krate| *krate != "raft") {
         names_only_in(krate, "openraft", "none");
     }
 }

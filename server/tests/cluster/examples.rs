@@ -1,12 +1,12 @@
-//! The programs in `client/examples` run against real hosts.
+//! The programs in `client/sdk/examples` run against real hosts.
 
-#[path = "../../../client/examples/accounts.rs"]
+#[path = "../../../client/sdk/examples/accounts.rs"]
 mod accounts;
-#[path = "../../../client/examples/basics.rs"]
+#[path = "../../../client/sdk/examples/basics.rs"]
 mod basics;
-#[path = "../../../client/examples/discovery.rs"]
+#[path = "../../../client/sdk/examples/discovery.rs"]
 mod discovery;
-#[path = "../../../client/examples/transfer.rs"]
+#[path = "../../../client/sdk/examples/transfer.rs"]
 mod transfer;
 
 use super::programs;

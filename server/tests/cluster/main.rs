@@ -5,6 +5,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+// The name by which the examples and the programs of releases import the SDK.
+extern crate client as godwit_client;
+
 mod access_splits;
 mod account;
 mod affinity;

@@ -1,7 +1,7 @@
 //! Entities: key spaces that move to the region that uses them. See `docs/internals/entities.md`.
 //!
 //! ```no_run
-//! # async fn visit(client: client::Client) -> Result<(), client::entity::EntityError> {
+//! # async fn visit(client: godwit_client::Client) -> Result<(), godwit_client::entity::EntityError> {
 //! let user = client.entity("users", "4f1c")?;
 //! user.put("cart", "2 books").await?;
 //! user.add("visits", 1).await?;

@@ -19,7 +19,7 @@ use crate::{Action, ActionResult, Compare, KeyRange, KeyValue, Property, Relatio
 /// creates its entity.
 ///
 /// ```
-/// # use client::{Action, Compare, entity::{Entity, EntityTransaction}};
+/// # use godwit_client::{Action, Compare, entity::{Entity, EntityTransaction}};
 /// # fn sign_up(user: &Entity) -> EntityTransaction {
 /// EntityTransaction::new()
 ///     .when(Compare::absent("email/ann@example.org"))

@@ -16,8 +16,8 @@ const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// A named lock, or the election of a leader. Waiters are served in order of arrival. It is not reentrant.
 ///
 /// ```no_run
-/// # use client::{Action, Transaction};
-/// # async fn report(client: client::Client) -> Result<(), client::LockError> {
+/// # use godwit_client::{Action, Transaction};
+/// # async fn report(client: godwit_client::Client) -> Result<(), godwit_client::LockError> {
 /// let held = client.lock("locks/report").acquire().await?;
 /// let write = Transaction::new().when(held.fence()).then(Action::put("report", "done"));
 /// let was_still_held = client.transact(write).await?.succeeded;

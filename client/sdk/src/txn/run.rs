@@ -104,9 +104,9 @@ impl Client {
     /// `body` spawns are not within it.
     ///
     /// ```no_run
-    /// # async fn rename(client: client::Client) -> Result<(), client::TxError> {
+    /// # async fn rename(client: godwit_client::Client) -> Result<(), godwit_client::TxError> {
     /// client.run(async |tx| {
-    ///     let old = tx.get("old").await?.ok_or_else(|| client::TxError::abort("no such key"))?;
+    ///     let old = tx.get("old").await?.ok_or_else(|| godwit_client::TxError::abort("no such key"))?;
     ///     tx.put("new", old.value);
     ///     tx.delete("old");
     ///     Ok(())

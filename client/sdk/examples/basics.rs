@@ -1,10 +1,10 @@
 //! Writes, compare-and-set, a prefix scan and a read at a past revision.
 //!
-//! Start `godwit dev`, then `cargo run -p client --example basics`.
+//! Start `godwit dev`, then `cargo run -p godwit-client --example basics`.
 
 use std::error::Error;
 
-use client::{Client, ClientConfig, Expect, KeyRange};
+use godwit_client::{Client, ClientConfig, Expect, KeyRange};
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {

@@ -7,6 +7,9 @@
     reason = "a test fails by panicking, in the functions it calls too"
 )]
 
+// The name by which the workspace imports the SDK.
+extern crate godwit_client as client;
+
 mod fake;
 
 mod admin;

@@ -1,11 +1,11 @@
 //! Service discovery: an instance registers under a lease, and a watch reports when it comes and goes.
 //!
-//! Start `godwit dev`, then `cargo run -p client --example discovery`.
+//! Start `godwit dev`, then `cargo run -p godwit-client --example discovery`.
 
 use std::error::Error;
 use std::time::Duration;
 
-use client::{Client, ClientConfig, KeyRange, WatchOptions};
+use godwit_client::{Client, ClientConfig, KeyRange, WatchOptions};
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {

@@ -1,10 +1,10 @@
 //! Concurrent transfers between two accounts, with optimistic transactions.
 //!
-//! Start `godwit dev`, then `cargo run -p client --example transfer`.
+//! Start `godwit dev`, then `cargo run -p godwit-client --example transfer`.
 
 use std::error::Error;
 
-use client::{Action, Client, ClientConfig, Compare, Transaction};
+use godwit_client::{Action, Client, ClientConfig, Compare, Transaction};
 
 const CHECKING: &str = "account/checking";
 const SAVINGS: &str = "account/savings";

@@ -1,12 +1,12 @@
 //! Accounts with unique emails, transfers, sessions, a cache and a leader. See docs/guide/modeling.md.
 //!
-//! Start `godwit dev`, then `cargo run -p client --example accounts`.
+//! Start `godwit dev`, then `cargo run -p godwit-client --features serde --example accounts`.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
-use client::{
+use godwit_client::{
     Action, Client, ClientConfig, KeyRange, Transaction, Tx, TxError, Watch, WatchItem, WatchOptions, to_json,
 };
 use serde::{Deserialize, Serialize};

@@ -1,3 +1,0 @@
-//! [`godwit_client`] under its released package name and path.
-
-pub use godwit_client::*;
