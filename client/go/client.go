@@ -16,7 +16,6 @@ import (
 	"net/http"
 	"os"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -33,11 +32,10 @@ func Connect(endpoints []string, options ...Option) (*Client, error) {
 	// HTTP/1 gives each call a connection of its own, which is closed if the call times out.
 	pool := &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: 30 * time.Second, DisableCompression: true}
 	t := &transport{
-		hosts:    &hosts{http: pool, probeDelay: probeDelayMin},
-		timeout:  15 * time.Second,
-		header:   http.Header{"Content-Type": {"application/json"}},
-		features: new(sync.Map),
-		lanes:    new(lanes),
+		hosts:   &hosts{http: pool, probeDelay: probeDelayMin},
+		timeout: 15 * time.Second,
+		header:  http.Header{"Content-Type": {"application/json"}},
+		lanes:   new(lanes),
 	}
 	for _, option := range options {
 		if err := option(t); err != nil {

@@ -107,9 +107,6 @@ func (c Collection) Create(ctx context.Context) error {
 	if err := checkCollection(c.name); err != nil {
 		return err
 	}
-	if err := c.transport.require(ctx, "collection_create"); err != nil {
-		return err
-	}
 	_, err := call[struct{}](ctx, c.transport, "CollectionCreate", collectionRequest{Collection: c.name}, policy{write: true})
 	return err
 }

@@ -15,16 +15,13 @@ import (
 	"time"
 )
 
-// fake is a host with all features. An empty answer is silence.
+// fake is a host. An empty answer is silence.
 func fake(t *testing.T, answer func(method string, request map[string]any) (status int, body string)) string {
 	return serve(t, func(w http.ResponseWriter, r *http.Request) {
 		var request map[string]any
 		sent, _ := io.ReadAll(r.Body)
 		json.Unmarshal(sent, &request)
-		status, body := 200, `{"features": ["commit", "streams", "error_details"]}`
-		if method := path.Base(r.URL.Path); method != "Features" {
-			status, body = answer(method, request)
-		}
+		status, body := answer(path.Base(r.URL.Path), request)
 		if body == "" {
 			<-r.Context().Done()
 			return
@@ -132,15 +129,15 @@ func TestFailoverAndReturn(t *testing.T) {
 	})
 }
 
-func TestHeadersAndFeatures(t *testing.T) {
+func TestHeaders(t *testing.T) {
 	defer failOnPanic(t)
 	headers := make(chan http.Header, 8)
 	host := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		headers <- r.Header
-		io.WriteString(w, `{"features": ["origin"]}`)
+		io.WriteString(w, `{}`)
 	})
 	client := must(Connect([]string{host}, WithOrigin("eu")))
-	fails(t, client.ForUser("é x").Transact(ctx, nil), ErrNeedsUpgrade)
+	check(client.ForUser("é x").Put(ctx, "k", nil))
 	equal(t, (<-headers).Get("godwit-user"), "%C3%A9%20x")
 	check(client.Put(ctx, "k", nil))
 	header := <-headers

@@ -80,7 +80,7 @@ func (k Keys) write(ctx context.Context, verb string, request keyRequest, option
 	if err := cmp.Or(k.invalid, refuseInFunction("a write"), configure(&request, options)); err != nil {
 		return keyResponse{}, err
 	}
-	return withRequestID(ctx, k.transport, func(id string) (keyResponse, error) {
+	return withRequestID(k.transport, func(id string) (keyResponse, error) {
 		request.RequestID = id
 		return call[keyResponse](ctx, k.transport, k.method(verb), request, p)
 	})

@@ -3,14 +3,9 @@
 package godwit
 
 import (
-	"context"
 	"strconv"
 	"sync"
-	"sync/atomic"
 )
-
-// Most short programs never ask whether the cluster has lanes, and the others do again until it has.
-const writesPerQuestion = 256
 
 type lane struct {
 	name   string
@@ -18,19 +13,12 @@ type lane struct {
 }
 
 type lanes struct {
-	mutex       sync.Mutex
-	idle        []lane
-	plainWrites atomic.Uint64
+	mutex sync.Mutex
+	idle  []lane
 }
 
 // withRequestID runs write with a new id. A failure ends its lane.
-func withRequestID[Response any](ctx context.Context, t *transport, write func(id string) (Response, error)) (Response, error) {
-	if _, known := t.features.Load("lanes"); !known {
-		if t.lanes.plainWrites.Add(1)%writesPerQuestion == 0 {
-			go t.require(context.WithoutCancel(ctx), "lanes")
-		}
-		return write(newRequestID())
-	}
+func withRequestID[Response any](t *transport, write func(id string) (Response, error)) (Response, error) {
 	own := t.lanes.take()
 	// The last part tells apart processes that were restored from one image.
 	response, err := write("godwit-lane/" + own.name + "/" + strconv.FormatUint(own.number, 10) + "/" + newRequestID())

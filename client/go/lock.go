@@ -127,9 +127,6 @@ func (l Lock) lose(how string) error {
 func (l Lock) request() lockRequest { return lockRequest{Name: binary(l.Name), Token: l.Token} }
 
 func (t *transport) acquire(ctx context.Context, name string, settings lockSettings) (Lock, error) {
-	if err := t.require(ctx, "error_details"); err != nil {
-		return Lock{}, err
-	}
 	request := lockRequest{Name: binary(name), TTLMs: milliseconds(settings.ttl), RequestID: newRequestID()}
 	for {
 		sent := time.Now()

@@ -78,9 +78,6 @@ func (t *transport) batches(ctx context.Context, method string, request streamRe
 		if invalid != nil {
 			return invalid
 		}
-		if err := t.require(ctx, "streams"); err != nil {
-			return err
-		}
 		for w := (watch{request: request, hasCopy: request.FromStart && request.ResumeToken != ""}); ; sleep(ctx, reconnectPause) {
 			var s *stream
 			err := t.retry(ctx, policy{}, func(a attempt) (err error) {

@@ -36,9 +36,6 @@ func (c *Client) Transact(ctx context.Context, function func(*Tx) error) error {
 	if err := refuseInFunction("a transaction"); err != nil {
 		return err
 	}
-	if err := t.require(ctx, "commit"); err != nil {
-		return err
-	}
 	for count, ticket := 1, ""; ; count++ {
 		r := &run{ctx: ctx, transport: t, ticket: ticket, proofs: map[string]bool{}, passive: map[string]bool{}}
 		verdict, err := r.execute(function)
@@ -138,7 +135,7 @@ func (r *run) commit(writes []operation) (txResponse, error) {
 	for _, lock := range r.locks {
 		request.Locks = append(request.Locks, lock.request())
 	}
-	verdict, err := withRequestID(r.ctx, r.transport, func(id string) (txResponse, error) {
+	verdict, err := withRequestID(r.transport, func(id string) (txResponse, error) {
 		request.RequestID = id
 		return call[txResponse](r.ctx, r.transport, "Commit", request, policy{write: len(writes) > 0})
 	})

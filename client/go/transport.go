@@ -20,9 +20,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"slices"
 	"strconv"
-	"sync"
 	"time"
 )
 
@@ -38,12 +36,11 @@ const (
 )
 
 type transport struct {
-	hosts    *hosts
-	timeout  time.Duration
-	header   http.Header
-	token    func(context.Context) (string, error)
-	features *sync.Map // those that the cluster is known to have
-	lanes    *lanes
+	hosts   *hosts
+	timeout time.Duration
+	header  http.Header
+	token   func(context.Context) (string, error)
+	lanes   *lanes
 }
 
 // policy says how to retry one call.
@@ -85,10 +82,6 @@ func failureOf(err error) *failure {
 func call[Response any](ctx context.Context, t *transport, method string, request any, p policy) (Response, error) {
 	var response Response
 	body, err := json.Marshal(request)
-	if err == nil && t.header["Godwit-Origin"] != nil {
-		// An older host would ignore the header.
-		err = t.require(ctx, "origin")
-	}
 	if err != nil {
 		return response, err
 	}
@@ -97,26 +90,6 @@ func call[Response any](ctx context.Context, t *transport, method string, reques
 		return err
 	})
 	return response, err
-}
-
-// require fails unless the cluster has a feature. None ever leaves, so only its absence is asked about again.
-func (t *transport) require(ctx context.Context, feature string) error {
-	if _, known := t.features.Load(feature); known {
-		return nil
-	}
-	return t.retry(ctx, policy{}, func(a attempt) error {
-		response, err := exchange[featuresResponse](ctx, t, a, "Features", []byte("{}"))
-		for _, name := range response.Features {
-			t.features.Store(name, true)
-		}
-		switch {
-		case err != nil || slices.Contains(response.Features, feature):
-			return err
-		case slices.Contains(response.Unconfirmed, feature):
-			return errors.New("the host has not heard the controller yet")
-		}
-		return &failure{ErrNeedsUpgrade, "the cluster lacks the feature " + feature + ": finish its upgrade", "no", false}
-	})
 }
 
 // retry repeats run until it succeeds, is refused, or the timeout passes.

@@ -149,8 +149,3 @@ type gap struct {
 	Start  binary `json:"start"`
 	End    binary `json:"end"`
 }
-
-type featuresResponse struct {
-	Features    []string `json:"features"`
-	Unconfirmed []string `json:"unconfirmed"`
-}

@@ -35,7 +35,6 @@ func TestWireTypesMatchTheProto(t *testing.T) {
 		reflect.TypeFor[streamResponse]():    "WatchResponse EntityChangesResponse CollectionWatchResponse",
 		reflect.TypeFor[event]():             "Event CollectionEvent CollectionPair",
 		reflect.TypeFor[gap]():               "CollectionGap",
-		reflect.TypeFor[featuresResponse]():  "FeaturesResponse",
 	} {
 		for _, field := range reflect.VisibleFields(wire) {
 			name, options, _ := strings.Cut(field.Tag.Get("json"), ",")

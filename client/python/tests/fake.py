@@ -27,15 +27,11 @@ class FakeHost:
         """That of a lock's only waiter. It is `proposed` until a later write commits it."""
         self.grants_ms = 0
         """If set, each lock is acquired for so long. The host can neither renew nor show one."""
-        self.features = ["add", "count", "entities", "large_entities", "passive"]
-        """It lacks those of cluster version 9."""
+        self.features = ["add", "count", "entities", "large_entities", "passive", "lanes"]
         self.request_ids: list[str] = []
         """Those of the puts."""
         self.unconfirmed: list[str] = []
-        self.lists_features = True
-        """A restarted host of release 0.5 does not, until it hears the controller."""
-        self.announced_version = 8
-        self.puts = self.checks = self.moves = self.creations = self.listings = 0
+        self.puts = self.checks = self.moves = self.listings = 0
         health: dict[str, grpc.RpcMethodHandler[Any, Any]] = {
             "Check": grpc.unary_unary_rpc_method_handler(self._check)
         }
@@ -44,16 +40,12 @@ class FakeHost:
             "Delete": grpc.unary_unary_rpc_method_handler(self._delete),
             "Lock": grpc.unary_unary_rpc_method_handler(self._lock, pb.LockRequest.FromString),
             "Features": grpc.unary_unary_rpc_method_handler(self._features),
-            "EntityCreate": grpc.unary_unary_rpc_method_handler(self._create),
             "EntityMove": grpc.unary_unary_rpc_method_handler(self._move),
             "EntityPin": grpc.unary_unary_rpc_method_handler(self._move),
             "EntityUnpin": grpc.unary_unary_rpc_method_handler(self._move),
             "Observe": grpc.unary_stream_rpc_method_handler(self._observe),
         }
-        kv: dict[str, grpc.RpcMethodHandler[Any, Any]] = {
-            "ShardMap": grpc.unary_unary_rpc_method_handler(self._shard_map)
-        }
-        services = {"grpc.health.v1.Health": health, "godwit.store.v1.Store": store, "godwit.v1.Kv": kv}
+        services = {"grpc.health.v1.Health": health, "godwit.store.v1.Store": store}
         handlers = [grpc.method_handlers_generic_handler(*service) for service in services.items()]
         self._server = grpc.server(ThreadPoolExecutor(16), handlers)
         self.port = self._server.add_insecure_port("127.0.0.1:0")
@@ -100,20 +92,7 @@ class FakeHost:
 
     def _features(self, request: object, context: grpc.ServicerContext) -> bytes:
         self.listings += 1
-        while not self.lists_features and context.is_active():
-            time.sleep(0.01)
         return pb.FeaturesResponse(features=self.features, unconfirmed=self.unconfirmed).SerializeToString()
-
-    def _shard_map(self, request: object, context: grpc.ServicerContext) -> bytes:
-        context.send_initial_metadata((("godwit-announced-version", str(self.announced_version)),))
-        return b""
-
-    def _create(self, request: object, context: grpc.ServicerContext) -> bytes:
-        """The first one creates the entity, and its reply is lost."""
-        self.creations += 1
-        if self.creations == 1:
-            context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "unknown outcome")
-        return pb.EntityWriteResponse(existed=True).SerializeToString()
 
     def _move(self, request: object, context: grpc.ServicerContext) -> bytes:
         self.moves += 1

@@ -7,14 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from fake import FakeHost
 from godwit import (
     AsyncClient,
     AsyncTransaction,
     Client,
     PendingKey,
     Transaction,
-    UnsupportedError,
     UsageError,
 )
 from godwit.testing import DevCluster, dev_cluster
@@ -84,15 +82,3 @@ def test_entities_append_with_asyncio(rooms: DevCluster) -> None:
         room = db.entity("rooms", "hall")
         assert max(keys) < last < (later := room.append("m/", "later"))
         assert [(pair.key, pair.value) for pair in room.scan()] == [(last, b"last"), (later, b"later")]
-
-
-def test_an_older_host_gets_no_append() -> None:
-    host = FakeHost(1)
-    try:
-        with Client(host.endpoint, timeout=TIMEOUT_S) as client:
-            with pytest.raises(UnsupportedError, match="append"):
-                client.append("a/", "")
-            with pytest.raises(UnsupportedError, match="commit"):
-                client.transact(lambda tx: tx.append("a/", ""))
-    finally:
-        host.stop()

@@ -91,7 +91,7 @@ def test_an_old_host_gets_no_request(
     host = grpc.server(pool, [grpc.method_handlers_generic_handler("godwit.store.v1.Store", methods)])
     old = f"127.0.0.1:{host.add_insecure_port('127.0.0.1:0')}"
     host.start()
-    with Client(old, timeout=TIMEOUT_S) as client, pytest.raises(godwit.UnsupportedError, match="version 8"):
+    with Client(old, timeout=TIMEOUT_S) as client, pytest.raises(godwit.UnsupportedError, match="version 9"):
         client.put("a", "", ttl=1)
     with Client([proxy.endpoint, old, *godwit_cluster.endpoints], timeout=TIMEOUT_S) as client:
         client.put("a", "", ttl=3_600)

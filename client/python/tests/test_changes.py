@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from fake import FakeHost
 from godwit import (
     AsyncClient,
     Batch,
@@ -20,7 +19,6 @@ from godwit import (
     ReadMode,
     Stale,
     UnavailableError,
-    UnsupportedError,
 )
 from godwit.testing import DevCluster, dev_cluster
 from support import TIMEOUT_S, Proxy, eventually, kill, two_regions
@@ -136,16 +134,6 @@ def test_tasks_need_no_threads(godwit_cluster: DevCluster) -> None:
                 assert [event.key for event in batch.events] == [b"m/1"]
 
     asyncio.run(main())
-
-
-def test_an_old_host_is_not_asked() -> None:
-    host = FakeHost(1)
-    with Client(host.endpoint, timeout=TIMEOUT_S) as client:
-        with pytest.raises(UnsupportedError, match="read_modes"):
-            client.get("a", read="follower")
-        with pytest.raises(UnsupportedError, match="entity_changes"), client.entity("users", "a").changes():
-            pass
-    host.stop()
 
 
 def test_stale_reads_need_only_the_near_replica(tmp_path: Path) -> None:

@@ -15,7 +15,6 @@ from godwit import (
     Transaction,
     UnavailableError,
     UnknownOutcomeError,
-    UnsupportedError,
 )
 from godwit._background import run
 from godwit._connection import Health
@@ -85,7 +84,6 @@ def test_an_entity_beyond_40_mib_moves(db: Client) -> None:
 def test_a_slow_move_is_one_attempt_with_its_own_timeout() -> None:
     host = FakeHost(1)
     host.stalls = True
-    host.features.append("retry_outcomes")
     with Client(host.endpoint, timeout=0.5) as client:
         ann = client.entity("users", "ann")
         with pytest.raises(ValueError, match="timeout"):
@@ -132,35 +130,6 @@ def test_a_retried_creation_returns_true(
     eventually(ann.locate)
     proxy.down = True
     assert (creating.result(), retried.create()) == (True, False)
-
-
-def test_a_lost_creation_is_unknown_at_a_host_that_ignores_its_request_id() -> None:
-    host = FakeHost(1)
-    try:
-        with Client(host.endpoint, timeout=TIMEOUT_S) as client:
-            with pytest.raises(UnknownOutcomeError, match="unknown"):
-                client.entity("users", "ann").create()
-            assert not client.entity("users", "ann").create()
-    finally:
-        host.stop()
-
-
-@pytest.mark.parametrize(("call", "arguments"), [("move_to", ["eu"]), ("pin", []), ("unpin", [])])
-def test_a_placement_is_not_sent_to_a_host_that_ignores_its_request_id(
-    call: str, arguments: list[str]
-) -> None:
-    host = FakeHost(1)
-    try:
-        with Client(host.endpoint, timeout=TIMEOUT_S) as client:
-            place = getattr(client.entity("users", "ann"), call)
-            with pytest.raises(UnsupportedError, match="retry_outcomes: finish its upgrade"):
-                place(*arguments)
-            assert host.moves == 0
-            host.features.append("retry_outcomes")
-            place(*arguments)
-            assert host.moves == 1
-    finally:
-        host.stop()
 
 
 def test_a_retried_pin_does_not_undo_a_later_unpin(
@@ -364,12 +333,3 @@ def test_bad_names_are_refused(db: Client) -> None:
         db.entity("users", "a/b").put("a", "")
     with pytest.raises(TypeError, match="NoneType"):
         db.entity("users", None)  # type: ignore[arg-type]
-
-
-def test_a_cluster_below_version_8_is_refused() -> None:
-    host = FakeHost(1)
-    host.features = ["add", "count", "entities"]
-    with Client(host.endpoint) as client, pytest.raises(UnsupportedError, match="cluster version 8"):
-        client.put("a", "")
-    assert host.puts == 0
-    host.stop()

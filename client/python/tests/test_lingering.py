@@ -20,7 +20,6 @@ PROMPT_S = 30
 def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeHost]:
     monkeypatch.setattr(_calls, "LINGER_S", TIMEOUT_S)
     host = FakeHost(1)
-    host.features += ["lanes", "retry_outcomes"]
     yield host
     host.stop()
 

@@ -25,13 +25,12 @@ PROMPT_S = 30
 @pytest.fixture
 def host() -> Iterator[FakeHost]:
     host = FakeHost(1)
-    host.features += ["lanes", "retry_outcomes"]
     yield host
     host.stop()
 
 
 def warm_up(client: Client) -> None:
-    """The first calls learn the host's features, and start a relay."""
+    """The first calls check the host's version, and start a relay."""
     client.put("a", "")
     eventually(lambda: any(thread.name == _relay.RELAY_NAME for thread in threading.enumerate()))
     client.put("a", "")
@@ -120,8 +119,8 @@ def test_closing_the_client_ends_a_blocked_call(host: FakeHost, pool: ThreadPool
 def test_a_call_goes_on_if_its_connection_closes_before_it_is_sent(
     host: FakeHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def choose_and_close(failover: Any, features: set[str]) -> Any:
-        connection = original(failover, features)
+    def choose_and_close(failover: Any) -> Any:
+        connection = original(failover)
         assert connection
         connection.close()
         return connection

@@ -92,7 +92,6 @@ export function connect(endpoints: string | readonly string[], options: ConnectO
     headers,
     authorization,
     context: createContext(),
-    features: new Set(),
     lanes: new Lanes(),
   });
   return new Client(transport);
@@ -148,7 +147,6 @@ export class Collection {
   /** Succeeds if the collection exists. Needs the role operator. */
   async create(options: CallOptions = {}): Promise<void> {
     checkOptions(options, ...CALL_OPTIONS);
-    await this.#transport.require("collection_create", options);
     await this.#transport.call("CollectionCreate", { collection: this.name }, { ...options, isWrite: true });
   }
 

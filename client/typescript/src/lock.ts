@@ -127,7 +127,6 @@ async function acquire(transport: Transport, name: string, ttlMs: number, option
   const { waitMs = Infinity } = options;
   const leaveAt = performance.now() + (waitMs === Infinity ? waitMs : duration("waitMs", waitMs, 0));
   const request = { name, ttlMs: String(ttlMs), requestId: crypto.randomUUID() };
-  await transport.require("error_details", options);
   for (;;) {
     const sent = performance.now();
     const left = leaveAt === Infinity ? undefined : String(Math.max(0, Math.ceil(leaveAt - sent)));

@@ -56,7 +56,6 @@ export async function* batches<M extends keyof wire.Streams, C extends Change>(
   const { signal } = options;
   let { resume } = options;
   if (resume === "") throw invalid("resume is empty: pass undefined to begin without a token");
-  await transport.require("streams", options);
   let [isCopying, yieldedAt, gaps] = [false, -Infinity, "[]"];
   // The consumer of a resumed `follow` has a whole copy.
   let hasCopy = request.fromStart === true && resume !== undefined;

@@ -260,7 +260,6 @@ export async function transact<T>(
   checkOptions(options, ...CALL_OPTIONS);
   transport.refuseInFunction("a transaction");
   const deadline = performance.now() + transport.timeoutMs(options);
-  await transport.require("commit", options);
   for (let count = 1, ticket = ""; ; count++) {
     const attempt = new Attempt(transport, options, ticket);
     let outcome = await attempt.run(body);

@@ -41,8 +41,6 @@ export interface Settings {
   headers: Record<string, string>;
   authorization: (() => Promise<string>) | undefined;
   context: Context;
-  /** Those that the cluster is known to have. */
-  features: Set<string>;
   lanes: Lanes;
 }
 
@@ -148,8 +146,6 @@ export class Transport {
     request: Calls[M][0],
     options: RetryOptions,
   ): Promise<Calls[M][1]> {
-    // An older host would ignore the header.
-    if (this.settings.headers["godwit-origin"]) await this.require("origin", options);
     const body = JSON.stringify(request);
     return this.retry(options, (attempt) => this.#exchange(attempt, method, body));
   }
@@ -162,11 +158,7 @@ export class Transport {
 
   /** A call with a request id. */
   once<M extends keyof Calls>(method: M, request: Calls[M][0], options: RetryOptions): Promise<Calls[M][1]> {
-    return this.settings.lanes.withId(
-      this.settings.features.has("lanes"),
-      () => void this.require("lanes", {}).catch(() => undefined),
-      (requestId) => this.call(method, { ...request, requestId }, options),
-    );
+    return this.settings.lanes.withId((requestId) => this.call(method, { ...request, requestId }, options));
   }
 
   refuseInFunction(what: string): void {
@@ -174,24 +166,6 @@ export class Transport {
       const message = `${what} through the client would repeat with the transaction function: use tx`;
       throw new GodwitError("USAGE", message);
     }
-  }
-
-  /** A feature never leaves the cluster, so only its absence is asked about again. */
-  async require(feature: string, { signal, timeoutMs }: CallOptions): Promise<void> {
-    const known = this.settings.features;
-    if (known.has(feature)) return;
-    await this.retry({ signal, timeoutMs }, async (attempt) => {
-      const { features, unconfirmed } = await this.#exchange<Calls["Features"][1]>(attempt, "Features", "{}");
-      for (const name of features) known.add(name);
-      if (known.has(feature)) return;
-      // A host of 0.5 omits the list.
-      if (unconfirmed?.includes(feature)) throw new Failure("the host has not heard the controller yet");
-      throw new Failure(
-        `the cluster lacks the feature ${feature}: finish its upgrade`,
-        "NEEDS_UPGRADE",
-        "no",
-      );
-    });
   }
 
   /**

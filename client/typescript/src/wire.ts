@@ -43,7 +43,6 @@ type Empty = Record<never, never>;
 
 /** Each method's request and response. */
 export interface Calls {
-  Features: [Empty, { features: string[]; unconfirmed: string[] }];
   Get: [{ key: string } & Mode, { pair?: KeyValue }];
   Put: [Put & Once, Empty];
   Add: [Add & Once, { value: string }];

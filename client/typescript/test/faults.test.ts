@@ -20,7 +20,6 @@ interface Call {
 }
 
 const timeoutMs = 90_000;
-const features = { features: ["commit", "streams", "error_details", "origin"], unconfirmed: [] };
 const refusal = (reason: string, retry: string) => ({
   error: { message: reason, reason, retry, maybeApplied: false },
 });
@@ -35,8 +34,8 @@ async function fakeHost(t: TestContext, answer: (call: Call, response: ServerRes
       (body) => {
         const method = request.url!.split("/").pop()!;
         const call = { method, body: JSON.parse(body || "{}") as Call["body"], headers: request.headers };
-        if (method !== "Features" && method !== "readyz") calls.push(call);
-        const reply = method === "Features" ? features : answer(call, response);
+        if (method !== "readyz") calls.push(call);
+        const reply = answer(call, response);
         if (reply) response.writeHead("error" in reply ? 503 : 200).end(JSON.stringify(reply));
       },
       () => undefined,
@@ -53,7 +52,7 @@ function fakeFetch(
 ): Fetch {
   return async (url, init) => {
     const method = url.split("/").pop()!;
-    const reply = method === "Features" ? features : await answer(method, init, url);
+    const reply = await answer(method, init, url);
     return Response.json(reply, { status: "error" in reply ? 503 : 200 });
   };
 }
@@ -196,15 +195,6 @@ test("without Node's modules, a write through the client is refused before the f
     { reason: "USAGE" },
   );
   await assert.rejects(db.put("a", ""), { reason: "SENT" });
-});
-
-test("a cluster that lacks a feature is asked to upgrade", async () => {
-  const db = connect("fake", { fetch: () => Promise.resolve(Response.json({ features: ["ttl"] })) });
-  await assert.rejects(
-    db.transact(() => assert.fail()),
-    { reason: "NEEDS_UPGRADE" },
-  );
-  await assert.rejects(db.watch("a").next(), { reason: "NEEDS_UPGRADE" });
 });
 
 test("a stream drops half a batch or copy, and resumes after the last whole one", async (t) => {

@@ -27,10 +27,7 @@ Metadata = tuple[tuple[str, str], ...]
 HEALTH_TIMEOUT_S = 2
 # The encoded `grpc.health.v1.HealthCheckResponse`, which saves a dependency.
 NOT_SERVING = b"\x08\x02"
-ANNOUNCED_VERSION_HEADER = "godwit-announced-version"
-# gRPC's message for a call that has not left the client. After any other, the call may have reached a host.
-NOT_SENT = "failed to connect to all addresses"
-CLOSED = f"{NOT_SENT}: the connection is closed"
+CLOSED = "the connection is closed"
 CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1),
@@ -70,7 +67,8 @@ class Connection:
         self.route = route
         self.stub = StoreStub(self._channel)
         self.opened_at = time.monotonic()
-        self.features: set[str] = set()
+        self.is_recent = False
+        """The host is known to have the cluster version that this client needs."""
         self.calls = Calls()
         self._is_closed = False
 
@@ -95,18 +93,6 @@ class Connection:
         return await self.calls.wait(
             method.future(request, timeout=timeout, metadata=self._metadata + caller)
         )
-
-    async def announced_version(self, timeout: float) -> int | None:
-        """The cluster version that the host is prepared for, which it sends with the Rust SDK's shard map."""
-        try:
-            method: grpc.UnaryUnaryMultiCallable[bytes, bytes]
-            method = self._channel.unary_unary("/godwit.v1.Kv/ShardMap")
-            call = method.future(b"", timeout=timeout, metadata=self._metadata)
-            await result_of(call)
-        except (GodwitError, ValueError):  # grpcio raises the latter on a closed channel.
-            return None
-        versions = (value for key, value in call.initial_metadata() if key == ANNOUNCED_VERSION_HEADER)
-        return next(map(int, versions), None)
 
     async def check(self) -> Health:
         """A host or proxy that refuses the health check counts as ready."""

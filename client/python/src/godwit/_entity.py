@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager
 
 from ._changes import AsyncChanges
-from ._errors import UnknownOutcomeError, UnsupportedError
+from ._errors import UnknownOutcomeError
 from ._paging import pages
 from ._stream import AsyncStream, SingleStream
 from ._transport import Transport
@@ -122,8 +122,7 @@ class AsyncEntity:
         pairs: list[KeyValue] = []
         token = b""
         async for page in pages(self._transport, request, 1 if limit == 0 else limit):
-            if not (token := token or page.resume_token):
-                raise UnsupportedError("the cluster lacks entity_changes: finish its upgrade")
+            token = token or page.resume_token
             pairs += page.pairs
             if request.read.mode == pb.ReadOptions.STALE:  # No page may be older than the token.
                 request.read.CopyFrom(pb.ReadOptions(mode=pb.ReadOptions.FOLLOWER))
@@ -155,18 +154,9 @@ class AsyncEntity:
         return _States(self._transport, pb.EntityRequest(entity=self.name))
 
     async def create(self) -> bool:
-        """Creates the entity without keys. Returns False if it existed.
-
-        Before cluster version 9, a lost reply raises `UnknownOutcomeError`: the entity exists, and this call
-        may or may not have created it.
-        """
+        """Creates the entity without keys. Returns False if it existed."""
         request = pb.EntityRequest(entity=self.name)
-        answer = await self._transport.exchange(lambda stub: stub.EntityCreate, request)
-        if answer.response.existed and answer.may_be_repeat:
-            raise UnknownOutcomeError(
-                f"{self.name} exists, but it is unknown whether this call created it: a reply was lost"
-            )
-        return not answer.response.existed
+        return not (await self._transport.call(lambda stub: stub.EntityCreate, request)).existed
 
     async def destroy(self) -> bool:
         """Removes the entity with its keys, and returns whether it existed."""

@@ -86,7 +86,7 @@ _BY_CODE: dict[StatusCode, type[GodwitError]] = {
     StatusCode.OUT_OF_RANGE: OutOfRangeError,
     StatusCode.NOT_FOUND: LeaseExpiredError,
 }
-# Those that share a code with errors of another class. Hosts of release 0.5 name no reason.
+# Those that share a code with errors of another class.
 _BY_REASON: dict[str | None, type[GodwitError]] = {
     "LOCK_LOST": LockLostError,
     "NEEDS_UPGRADE": UnsupportedError,

@@ -92,13 +92,13 @@ class Failover:
             spare = self._spares[route] = self._connect(route)
         return spare
 
-    def choose_in_relay(self, features: set[str]) -> Connection | None:
+    def choose_in_relay(self) -> Connection | None:
         """The connection for a blocking attempt, unless something is left for the loop to do first."""
         if _relay.current.has_blocked or self._monitored_in is not _relay.current.loop:
             return None
         self._poll()
         connection = self._current
-        return connection if features <= connection.features and not self._has_old_files(connection) else None
+        return connection if connection.is_recent and not self._has_old_files(connection) else None
 
     def note_success(self, connection: Connection, failed: Sequence[Connection]) -> None:
         if self._current in failed and connection in self._open:

@@ -4,24 +4,17 @@ import os
 
 Lane = tuple[str, int]
 
-WRITES_PER_QUESTION = 256
-
 
 class Lanes:
     """Hands out request ids. A lane whose write has failed is not given back. Threads can share it."""
 
     def __init__(self) -> None:
-        self.are_known = False
         self._idle: list[Lane] = []
-        self._plain_writes = 0
         self._process = os.getpid()
 
-    def take(self) -> tuple[str, Lane | None]:
+    def take(self) -> tuple[str, Lane]:
         # It also tells apart processes that were restored from one image.
         unique = os.urandom(16).hex()
-        if not self.are_known:
-            self._plain_writes += 1
-            return unique, None
         if self._process != os.getpid():
             self._idle = []  # First, or another thread could take a lane of the parent.
             self._process = os.getpid()
@@ -33,7 +26,3 @@ class Lanes:
 
     def give_back(self, lane: Lane) -> None:
         self._idle.append(lane)
-
-    def is_question_due(self) -> bool:
-        """Whether to ask again for the feature, which comes at the end of an upgrade."""
-        return not self.are_known and self._plain_writes % WRITES_PER_QUESTION == 0

@@ -8,15 +8,13 @@ import weakref
 from collections.abc import Iterator
 from contextlib import suppress
 
-from grpc import StatusCode
-
 from ._block import entering_thread
 from ._connection import Connection
 from ._errors import GodwitError, InvalidError, LockLostError, UnavailableError, UsageError
 from ._function import refuse_within_function
 from ._held import Lock
 from ._stream import SingleStream
-from ._transport import TIMEOUT_MAX_S, Answer, Transport
+from ._transport import TIMEOUT_MAX_S, Transport
 from ._types import Leader, decode_leader, ttl_ms
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
@@ -129,20 +127,19 @@ class Hold:
 
     async def _give_up(self) -> None:
         try:
-            answer = await self._unlock()
-            # Before cluster version 9, a repeated release finds the lock gone too.
-            if answer and not answer.response.released and not answer.may_be_repeat:
+            response = await self._unlock()
+            if response is not None and not response.released:
                 self._was_held = False
         except (Exception, KeyboardInterrupt, SystemExit):
             # With asyncio in the main thread, a signal handler's exception can strike in any task.
             await self._unlock()
             raise
 
-    async def _unlock(self) -> Answer[pb.UnlockResponse] | None:
+    async def _unlock(self) -> pb.UnlockResponse | None:
         with suppress(GodwitError):  # The lock then expires by itself.
             if lock := self._lock or await self._withdraw():
                 held = pb.HeldLock(name=lock.key, token=lock.token)
-                return await self._transport.exchange(lambda stub: stub.Unlock, held)
+                return await self._transport.call(lambda stub: stub.Unlock, held)
         return None
 
     async def _withdraw(self) -> Lock | None:
@@ -168,9 +165,7 @@ async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -
         try:
             response = await connection.send(connection.stub.Lock, request, timeout, transport.caller)
         except UnavailableError as error:
-            is_queued = error.reason == "STILL_QUEUED" and error._retry == "here"
-            is_silent = error.reason is None and error.code == StatusCode.DEADLINE_EXCEEDED
-            if request.wait_ms and (is_queued or is_silent):
+            if request.wait_ms and error.reason == "STILL_QUEUED" and error._retry == "here":
                 return error
             raise
         # The reply's own delay is unknown, so its time counts from the request.
@@ -179,7 +174,5 @@ async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -
         return lock if response.acquired else None
 
     while isinstance(outcome := await transport.retry(attempt, request), UnavailableError):
-        if outcome.reason is None:
-            # A host of release 0.5 waits until the deadline. Only a silent one makes this call fail over.
-            await transport.call(lambda stub: stub.Leader, pb.LeaderRequest(name=request.name))
+        pass
     return outcome

@@ -8,28 +8,24 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context
-from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import quote
 
 import grpc
 from google.protobuf.message import Message
 
 from ._block import CLEANUP_WAIT_MAX_S, Cleanup
-from ._connection import NOT_SENT, Connection, Metadata
+from ._connection import Connection, Metadata
 from ._credentials import Credentials
 from ._errors import (
     AccessError,
     ClosedError,
     ConflictError,
     GodwitError,
-    LeaseExpiredError,
-    LockLostError,
     UnavailableError,
     UnsupportedError,
 )
 from ._failover import Failover
-from ._features import LANES, ORIGIN, RETRY_OUTCOMES, TXNS, VERSION_8, kinds_of_operations, needed_by
 from ._function import refuse_within_function
 from ._green import refuse_green_threads
 from ._held import HeldLocks
@@ -48,8 +44,9 @@ TIMEOUT_MAX_S = 180
 USER_BYTES_MAX = 1024
 # A silent host must leave time for others.
 ATTEMPTS_MIN = 3
-# After this long without an answer to `Features`, the host is asked for its version too.
-FEATURES_PATIENCE_S = 0.5
+# The last feature of cluster version 9, below which this client does not work.
+FEATURE_MIN = "lanes"
+TXNS = {pb.TxnRequest, pb.EntityTxnRequest}
 READS = {
     pb.GetRequest,
     pb.ScanRequest,
@@ -79,13 +76,6 @@ WRITE_METHODS: dict[type[Message], str] = {
     pb.EntityRequest: "an entity's `create` or `unpin`",
     pb.EntityMoveRequest: "an entity's `move_to` or `pin`",
 }
-
-
-@dataclass(slots=True)
-class Answer(Generic[T]):
-    response: T
-    may_be_repeat: bool
-    """A host ignores the request id, so `response` can show the effect of an earlier attempt."""
 
 
 class Backoff:
@@ -165,56 +155,28 @@ class Transport:
         timeout: float | None = None,
     ) -> T:
         """Makes a unary call. All attempts of a write share a request id, so at most one is applied."""
-        return (await self.exchange(method, request, timeout, feature=None)).response
-
-    async def exchange(
-        self,
-        method: "Callable[[StoreStub], grpc.UnaryUnaryMultiCallable[Request, T]]",
-        request: Request,
-        timeout: float | None = None,
-        *,
-        feature: str | None = RETRY_OUTCOMES,
-    ) -> Answer[T]:
-        """Like `call`, for a write whose response matters, and whose request id needs `feature`.
-
-        Unlike `call`, it works without the feature too. The caller must then heed `may_be_repeat`.
-        """
-        lane, optional = None, feature
+        lane = None
         if is_write := _is_write(request):
             refuse_within_function(self.root, WRITE_METHODS.get(type(request), "a write"))
             # The client returns no result of a lease's renewal or revocation.
             if hasattr(request, "request_id") and not request.request_id and type(request) is not pb.Lease:
                 request.request_id, lane = self._lanes.take()
-                optional = feature or (LANES if self._lanes.is_question_due() else None)
-        is_unknown = may_be_applied = is_id_ignored = False
+        is_unknown = False
 
-        async def attempt(
-            connection: Connection, timeout: float
-        ) -> "Answer[T]":  # Quoted, or each call would evaluate it.
-            nonlocal is_unknown, may_be_applied, is_id_ignored
-            is_id_ignored |= feature is not None and feature not in connection.features
+        async def attempt(connection: Connection, timeout: float) -> T:
+            nonlocal is_unknown
             try:
                 response = await connection.send(method(connection.stub), request, timeout, self.caller)
-                if LANES in connection.features:
-                    self._lanes.are_known = True
-                if lane:
-                    self._lanes.give_back(lane)
-                return Answer(response, may_be_applied and is_id_ignored)
             except GodwitError as error:
                 if error.maybe_applied if error.reason else isinstance(error, UnavailableError):
                     is_unknown = True
-                    may_be_applied |= not str(error).startswith(NOT_SENT)
-                # A host of release 0.5 has only one error for leases and locks.
-                if isinstance(error, LeaseExpiredError) and isinstance(
-                    request, pb.HeldLock | pb.ProclaimRequest
-                ):
-                    lost = LockLostError(f"the lock {request.name!r} is no longer held")
-                    lost.code = error.code
-                    raise lost from error
                 raise
+            if lane:
+                self._lanes.give_back(lane)
+            return response
 
         try:
-            return await self.retry(attempt, request, timeout, optional=optional)
+            return await self.retry(attempt, request, timeout)
         except GodwitError as error:
             error.maybe_applied = is_write and is_unknown
             raise
@@ -224,13 +186,8 @@ class Transport:
         attempt: Callable[[Connection, float], Awaitable[T]],
         request: Message,
         timeout: float | None = None,
-        *,
-        optional: str | None = None,
     ) -> T:
-        """Repeats `attempt`, which gets a host that understands `request`, and its share of the time.
-
-        The host is also asked for the feature `optional`, but may lack it.
-        """
+        """Repeats `attempt`, which gets a host that is recent enough, and its share of the time."""
         refuse_green_threads()
         if timeout and type(request) is pb.EntityMoveRequest:
             # Another attempt would copy the entity anew. Pings and health checks still end one at a bad host.
@@ -239,29 +196,21 @@ class Transport:
         else:
             timeout = min(timeout or self.timeout, self.timeout)
             share_max = timeout / ATTEMPTS_MIN
-        backoff, needed = Backoff(timeout), {VERSION_8, needed_by(request)}
-        needed.discard(optional)
-        if self._origin:
-            needed.add(ORIGIN)
-        wanted = needed | {optional} if optional else needed
-        asked: list[Connection] = []
+        backoff = Backoff(timeout)
         failed: list[Connection] = []
         outdated: set[Route] = set()
         while not self._failover.closed:
-            connection = (
-                self._failover.choose_in_relay(wanted) if current.loop else self._failover.choose(failed)
-            )
+            connection = self._failover.choose_in_relay() if current.loop else self._failover.choose(failed)
             if connection is None:
                 await enter_loop()
                 continue
             share = min(share_max, backoff.remaining())
             try:
-                if wanted <= connection.features or connection in asked:
+                if connection.is_recent:
                     result = await attempt(connection, share)
                     self._failover.note_success(connection, failed)
                     return result
-                await _require(connection, needed, share)
-                asked.append(connection)
+                await _check_version(connection, share)
             except AccessError:
                 if not self.is_superseded(connection) or not await backoff.wait():
                     raise
@@ -285,33 +234,15 @@ class Transport:
         self._failover.close()
 
 
-async def _require(connection: Connection, needed: set[str], timeout: float) -> None:
-    """Each host answers for itself, since an old one may run on after its removal."""
+async def _check_version(connection: Connection, timeout: float) -> None:
+    """An older host would ignore fields in silence. Each is asked, since one may run on after its removal."""
     listed = pb.FeaturesResponse()
     with suppress(UnsupportedError):
-        listed = await _list_features(connection, timeout)
-    connection.features.update(listed.features)
-    if VERSION_8 not in connection.features:
-        raise UnsupportedError("this client needs cluster version 8: upgrade all hosts to 0.5 or later first")
-    if missing := needed - connection.features:
-        names = ", ".join(sorted(missing))
-        if missing.issubset(listed.unconfirmed):
-            raise UnavailableError(f"the host cannot confirm {names} until it hears the controller")
-        raise UnsupportedError(f"the cluster lacks {names}: finish its upgrade")
-
-
-async def _list_features(connection: Connection, timeout: float) -> pb.FeaturesResponse:
-    """A restarted host of release 0.5 lists none until it hears the controller, but it tells its version."""
-    listing = asyncio.create_task(connection.send(connection.stub.Features, pb.FeaturesRequest(), timeout))
-    try:
-        patience = min(FEATURES_PATIENCE_S, timeout / 2)
-        answered, _ = await asyncio.wait([listing], timeout=patience)
-        if not answered and await connection.announced_version(timeout - patience) == 8:
-            return pb.FeaturesResponse(features=[VERSION_8])
-        return await listing
-    finally:
-        if not listing.cancel() and not listing.cancelled():
-            listing.exception()  # Otherwise asyncio would log it.
+        listed = await connection.send(connection.stub.Features, pb.FeaturesRequest(), timeout)
+    # A restarted host of release 0.6 cannot confirm it until it hears the controller.
+    if FEATURE_MIN not in (*listed.features, *listed.unconfirmed):
+        raise UnsupportedError("this client needs cluster version 9: finish the upgrade to release 0.6 first")
+    connection.is_recent = True
 
 
 def _user_metadata(user: str) -> Metadata:
@@ -336,5 +267,11 @@ def _is_write(request: Any) -> bool:
     kind = type(request)
     if kind in TXNS:
         # With an id, the retry of a read would come back without results.
-        return getattr(request, "destroy", False) or not kinds_of_operations(request) <= {"get", "scan"}
+        return getattr(request, "destroy", False) or not _kinds_of_operations(request) <= {"get", "scan"}
     return bool(request.writes) if kind is pb.CommitRequest else kind not in READS
+
+
+def _kinds_of_operations(txn: pb.TxnRequest | pb.EntityTxnRequest) -> set[str | None]:
+    steps: list[Message] = [*txn.success, *txn.failure]
+    operations = (step.operation if isinstance(step, pb.EntityOperation) else step for step in steps)
+    return {operation.WhichOneof("kind") for operation in operations}
