@@ -45,12 +45,12 @@ fuzz:
 etcd-checks:
 	server/etcd/checks/run
 
-# Checks that the SDK's public API has only grown since BASELINE, release 0.5.
-BASELINE ?= c3770730
+# Checks that the SDK's public API has only grown since BASELINE, release 0.6.
+BASELINE ?= 58aac556
 semver:
 	server/tests/compat/semver $(BASELINE)
 
-# Builds BASELINE, and runs a rolling upgrade and rollback with it, the fixtures and `semver`.
+# Builds BASELINE once, and runs a rolling upgrade and rollback with it, the fixtures and `semver`.
 # PREVIOUS_GODWIT=path uses an existing binary instead of building one.
 compat:
 	server/tests/compat/run $(BASELINE)

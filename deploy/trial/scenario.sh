@@ -35,7 +35,7 @@ install_chart() {
   add_secret godwit-root client.root
   for claim in data-godwit-{0,1,2} backups; do add_volume "$claim"; done
   kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
-  helm install godwit "$TRIAL/../../server/tests/compat/0.5.0/chart.tgz" --values "$TRIAL/values.yaml" \
+  helm install godwit "$TRIAL/../../server/tests/compat/0.6.0/chart.tgz" --values "$TRIAL/values.yaml" \
     --set "image.tag=$(godwit --version | cut -d' ' -f2)" --wait --wait-for-jobs --timeout 2m
   within 120 g admin health
   [ "$(g admin hosts | grep -c trial-a)" = 3 ]

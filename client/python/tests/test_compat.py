@@ -1,21 +1,38 @@
-"""The programs that were written against released packages still run."""
+"""The program that was written against the last release's package still runs."""
 
 import os
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from godwit.testing import dev_cluster
 
-RELEASES = Path(__file__).parents[3] / "server/tests/compat"
+PROGRAM = Path(__file__).parents[3] / "server/tests/compat/0.6.0/sdk_program.py"
 
 
-@pytest.mark.parametrize("release", ["0.5.0"])
-def test_the_program_of_a_release_runs(release: str, tmp_path: Path) -> None:
-    with dev_cluster(tmp_path) as cluster:
-        cluster.run("collection", "create", "users")
-        environment = {**os.environ, "GODWIT_CONNECT": ",".join(cluster.endpoints)}
-        program = RELEASES / release / "sdk_program.py"
-        subprocess.run([sys.executable, program], env=environment, check=True, timeout=60)
+def test_the_program_of_the_last_release_runs(tmp_path: Path) -> None:
+    for name in "plain", "secure":
+        (tmp_path / name).mkdir()
+    certs, password = tmp_path / "certs", tmp_path / "password"
+    password.write_text("test")
+    with (
+        dev_cluster(tmp_path / "plain") as plain,
+        dev_cluster(tmp_path / "secure", f"--certs-dir={certs}") as secure,
+    ):
+
+        def run_securely(*arguments: str) -> str:
+            return secure.run(f"--certs-dir={certs}", *arguments)
+
+        plain.run("collection", "create", "teams")
+        run_securely("cert", "create-client", "ann")
+        run_securely("user", "add", "ann", "--role=admin", f"--new-password-file={password}")
+        token = run_securely("--login=ann", f"--password-file={password}", "security", "token")
+        environment = {
+            **os.environ,
+            "GODWIT_CONNECT": ",".join(plain.endpoints),
+            "SECURE": secure.endpoints[0],
+            "CERTS": str(certs),
+            "TOKEN": token.strip(),
+        }
+        command = [sys.executable, "-B", "-m", "pytest", "-qx", "-p", "no:cacheprovider", str(PROGRAM)]
+        subprocess.run(command, env=environment, cwd=tmp_path, check=True, timeout=120)

@@ -20,7 +20,7 @@ use godwit_etcd::{Endpoint, pb};
 use godwit_localcluster::Certificates;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Operator, Part};
+use super::Operator;
 use crate::process::Cluster;
 
 /// Users wait this many turns, so that a host that is down when their rights end has known them.
@@ -144,7 +144,7 @@ impl<'a> FormerUsers<'a> {
         let (certificates, name) = (self.certificates.as_ref()?, format!("former-{number}"));
         let fate = match number % 4 {
             1 => Fate::Deleted,
-            2 if !self.operator.parts.has(Part::PreviousRelease) => Fate::Succeeded,
+            2 => Fate::Succeeded,
             3 if number % 8 == 3 => Fate::DeletedWithPassword,
             _ => Fate::Revoked,
         };
@@ -278,8 +278,8 @@ impl<'a> FormerUsers<'a> {
         let Some(life) = self.lives.borrow().get(&number).copied() else {
             return;
         };
-        // A host that joins starts with the rights of its seed, and the previous release with its stored ones.
-        let must_seek = !self.cluster.is_renewed(number) && !self.operator.parts.has(Part::PreviousRelease);
+        // A host that joins starts with the rights of its seed.
+        let must_seek = !self.cluster.is_renewed(number);
         let after = self.cluster.process_of(number).map(|(pid, _)| pid);
         match life.pid.filter(|_| life.pid == before && before == after) {
             Some(pid) if former.confirmed_by.contains(&pid) => {

@@ -332,10 +332,6 @@ impl<M: Machines> Drill<'_, M> {
 
     /// Fails while a shard has too few voters and no alarm, however few hosts are left.
     async fn check_copies_are_counted(&self, admin: &AdminClient, victims: &Victims) -> anyhow::Result<()> {
-        // A controller of release 0.5 raises no alarm for copies that have no host to go to.
-        if self.operator.parts.has(Part::PreviousRelease) {
-            return Ok(());
-        }
         let survivors = self.operator.config_at(&victims.survivors).endpoints;
         let reports = try_join_all(survivors.iter().map(|address| admin.usage_of(address))).await?;
         let alarms = Vec::from_iter(reports.iter().flat_map(|report| &report.alarms));

@@ -167,10 +167,6 @@ impl<'a> FollowDrill<'a> {
 
     /// Kills the hosts of a partial outage, starts a follower, and waits for a partial point and then for a whole one.
     async fn follow_through_outage(&self) -> anyhow::Result<()> {
-        // Partial points need cluster version 9.
-        if self.operator.parts.has(Part::PreviousRelease) {
-            return Ok(());
-        }
         let Some(victims) = retry(async || self.outage_victims().await).await? else {
             return Ok(());
         };

@@ -122,17 +122,11 @@ const NEEDS: [(Part, Part); 10] = [
     (Part::EntityLearning, Part::SlowLinks),
 ];
 
-/// A draw that has both keeps the first. The previous release erases less than the check demands. The languages' drivers are
-/// given no certificates. Tenants speed up the workload's clock, on which a traveler's session would be single accesses.
+/// A draw that has both keeps the first. The languages' drivers are given no certificates.
+/// Tenants speed up the workload's clock, on which a traveler's session would be single accesses.
 /// Two regions have too few hosts for five voters.
 pub(super) const CONFLICTS: &[(Part, Part)] = &[
     (Part::ReadsLocal, Part::ReadsEverywhere),
-    (Part::PreviousRelease, Part::Erasure),
-    (Part::PreviousRelease, Part::Limits),
-    (Part::PreviousRelease, Part::PrefixGoals),
-    (Part::PreviousRelease, Part::Restore),
-    (Part::PreviousRelease, Part::EntityAppends),
-    (Part::PreviousRelease, Part::EntityShards),
     (Part::Tls, Part::Languages),
     (Part::Confinement, Part::FiveVoters),
     (Part::Tenants, Part::EntityLearning),
@@ -208,7 +202,7 @@ impl Part {
             // The WAL must hold what is written during a copy's last round. Without this it holds less than one value.
             Self::LargeValues => &[("log.live_bytes_max", 64 << 20)],
             Self::Model => &[("balancer.retrain_windows_min", 24)],
-            Self::PreviousRelease => &[("cluster_version_max", 8)],
+            Self::PreviousRelease => &[("cluster_version_max", 9)],
             _ => &[],
         }
     }

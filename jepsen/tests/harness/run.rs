@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use godwit_localcluster::need;
@@ -24,22 +22,6 @@ fn large_values_survive_moves_between_regions() {
     }
     let flags = "--wan --round-trips 20,30,40 --seconds 10 --shards 2 --rate 40 --workload register --nemesis move-replica";
     run_is_ok(&Vec::from_iter(flags.split(' ')));
-}
-
-/// Beside the previous release, a cluster keeps a version that has no partial points. This build stands in for it.
-#[test]
-#[ignore = "long"]
-fn a_follower_beside_the_previous_release_needs_no_partial_point() {
-    let folder = tempfile::tempdir().unwrap();
-    let previous = folder.path().join("godwit");
-    let script = format!(
-        "#!/bin/sh\nexec '{}' godwit \"$@\"\n",
-        env!("CARGO_BIN_EXE_jepsen")
-    );
-    std::fs::write(&previous, script).unwrap();
-    std::fs::set_permissions(&previous, Permissions::from_mode(0o755)).unwrap();
-    let flags = "--swarm --parts keys,backup-follow,previous-release --nemesis none --seconds 3 --rate 100 --previous";
-    run_is_ok(&Vec::from_iter(flags.split(' ').chain(previous.to_str())));
 }
 
 fn run_is_ok(flags: &[&str]) {

@@ -168,7 +168,10 @@ fn dependencies(manifest: &str, ours: &BTreeSet<&str>) -> BTreeSet<String> {
 #[test]
 fn no_arrow_turns() {
     let allowed = allowed();
-    let name_of = |folder: &'static str| folder.rsplit('/').next().unwrap_or(folder);
+    let name_of = |folder: &'static str| match folder {
+        "client/sdk" => "client",
+        _ => folder.rsplit('/').next().unwrap_or(folder),
+    };
     let ours: BTreeSet<&str> = allowed.keys().copied().map(name_of).collect();
     for (folder, may) in &allowed {
         let path = format!("{}/../{folder}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));

@@ -1,4 +1,4 @@
-//! Backward compatibility: the flags, settings and SDK program of 0.5 keep working, and stored data of each release opens.
+//! Backward compatibility: the flags and settings of 0.6 keep working, and stored data of each release opens.
 //!
 //! `tests/compat/README.md` describes the fixtures.
 
@@ -15,23 +15,10 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use super::harness::{Cluster, eventually, godwit, wait_for_no_alarms};
-use super::programs;
 
-const PREVIOUS: &str = "tests/compat/0.5.0";
+const PREVIOUS: &str = "tests/compat/0.6.0";
 /// The releases whose stored cluster is plaintext. `security::compat` opens the others.
 const PLAINTEXT_RELEASES: [&str; 1] = ["tests/compat/0.1.0"];
-
-#[test]
-fn the_sdk_program_of_0_5_0_runs() {
-    let test = "compat::the_sdk_program_of_0_5_0_runs";
-    let collection: &[&str] = &["collection", "create", "users"];
-    programs::check_after(&[collection], 4, test, release_0_5::MAIN, "");
-}
-
-mod release_0_5 {
-    include!("../compat/0.5.0/sdk_program.rs");
-    pub(super) const MAIN: crate::programs::Main = main;
-}
 
 #[test]
 fn released_flags_are_accepted() {
@@ -113,6 +100,12 @@ async fn assert_clients_wait_for_the_last_host(cluster: &mut Cluster) {
     let refusal = kv.shard_map(ShardMapRequest::default()).await.unwrap_err();
     assert_eq!(refusal.code(), tonic::Code::Unavailable);
     assert!(refusal.message().contains("at cluster version 1,"), "{refusal}");
+
+    let erasure = cluster.admin_of(&[0, 1]).erase(1).await.unwrap().hosts;
+    let outdated = erasure
+        .iter()
+        .filter(|host| host.reason.contains("at cluster version 1,"));
+    assert_eq!(outdated.count(), 2, "{erasure:?}");
 }
 
 /// `status` returns the JSON of `admin status`.

@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 use super::compat::{query, unpack_archive};
 use super::harness::{Cluster, godwit};
 
-const ARCHIVES: [&str; 2] = [
+const ARCHIVES: [&str; 3] = [
     "tests/compat/0.4.0/entities.tar.xz",
     "tests/compat/0.5.0/entities.tar.xz",
+    "tests/compat/0.6.0/entities.tar.xz",
 ];
 const REGIONS: [&str; 3] = ["us", "eu", "ap"];
 const USERS: usize = 12;

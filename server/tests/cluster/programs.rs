@@ -3,34 +3,39 @@
 use std::error::Error;
 use std::process::Command;
 
-use super::harness::{Cluster, PATIENCE, godwit};
+use super::harness::{Cluster, PATIENCE};
 
 pub(crate) type Main = fn() -> Result<(), Box<dyn Error>>;
 
 const IS_CHILD: &str = "SDK_PROGRAM_IS_CHILD";
 
 /// Runs `main` against three new hosts, and checks that it succeeds and prints `expected`.
-///
-/// Programs read `GODWIT_CONNECT`, which only a child process can be given safely. The child is this binary,
-/// running the calling test again; `test` is that test's full name.
 pub(crate) fn check(test: &str, main: Main, expected: &str) {
-    check_after(&[], 1, test, main, expected);
+    check_with(test, main, expected, async || {
+        let cluster = Cluster::start(3, 1).await;
+        let environment = vec![("GODWIT_CONNECT", cluster.addresses().join(","))];
+        (cluster, environment)
+    });
 }
 
-/// Like [`check`], with so many shards and after these `godwit` commands.
-pub(crate) fn check_after(commands: &[&[&str]], shards: u32, test: &str, main: Main, expected: &str) {
+/// Like [`check`], against what `set_up` returns: the hosts, and the program's environment.
+///
+/// Only a child process can be given an environment safely. The child is this binary, running the calling test again;
+/// `test` is that test's full name.
+pub(crate) fn check_with<Hosts>(
+    test: &str,
+    main: Main,
+    expected: &str,
+    set_up: impl AsyncFnOnce() -> (Hosts, Vec<(&'static str, String)>),
+) {
     if std::env::var_os(IS_CHILD).is_some() {
         return main().unwrap();
     }
     let output = tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let cluster = Cluster::start(3, shards).await;
-        for command in commands {
-            let (code, _, errors) = godwit(&[&["--connect", &cluster.hosts[0].address], *command].concat());
-            assert_eq!(code, Some(0), "{errors}");
-        }
+        let (_hosts, environment) = set_up().await;
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args(["--exact", test, "--nocapture"]).env(IS_CHILD, "1");
-        child.env("GODWIT_CONNECT", cluster.addresses().join(","));
+        child.envs(environment);
         let output = tokio::process::Command::from(child).kill_on_drop(true).output();
         tokio::time::timeout(PATIENCE, output).await.unwrap().unwrap()
     });

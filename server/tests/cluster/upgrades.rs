@@ -1,4 +1,4 @@
-//! A rolling upgrade under load, a rollback, and the rise of the cluster version.
+//! A rolling upgrade under load, a rollback, and the rise of the cluster version if this build has a higher one.
 //!
 //! The test starts at the previous release's cluster version. Its old hosts are this build, held at that version, unless
 //! `PREVIOUS_GODWIT` names a binary of the release, as under `make compat`. It prints which it ran.
@@ -6,13 +6,17 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::Command;
+use std::time::Duration;
 
 use client::Client;
 use client::entity::Moved;
-use tokio_util::sync::CancellationToken;
+use client::proto::JoinRequest;
+use client::proto::admin_client::AdminClient;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use super::compat::query;
-use super::harness::{Cluster, Host, admin, check_all, eventually, godwit, keys, write_all};
+use super::harness::{Cluster, Host, check_all, eventually, godwit, write_all};
 
 const LATEST: u32 = placement::ClusterVersion::LATEST.0;
 
@@ -23,9 +27,11 @@ enum Build {
     Current,
 }
 
-const PREVIOUS_RELEASE: &str = "0.5";
-const PREVIOUS_VERSION: u32 = 8;
+const PREVIOUS_RELEASE: &str = "0.6";
+const PREVIOUS_VERSION: u32 = 9;
 const REGIONS: [&str; 3] = ["a", "b", "c"];
+/// Between the rounds of the load. It is shorter than a restart, so each one meets requests.
+const PAUSE: Duration = Duration::from_millis(50);
 
 fn previous_binary() -> Option<String> {
     let path = std::env::var("PREVIOUS_GODWIT").ok()?;
@@ -61,10 +67,12 @@ fn start(host: &mut Host, build: Build) {
     host.start("");
 }
 
-async fn restart(cluster: &mut Cluster, index: usize, build: Build) {
+/// Returns once the load has done a whole round with the new process, and the replicas are equal.
+async fn restart(cluster: &mut Cluster, load: &Load, index: usize, build: Build) {
     cluster.hosts[index].signal("TERM");
     assert!(cluster.hosts[index].wait_for_end().success());
     start(&mut cluster.hosts[index], build);
+    load.await_round().await;
     eventually("all replicas are equal", || async {
         let (code, out, err) = godwit(&["--connect", &cluster.hosts[index].address, "admin", "scrub"]);
         assert!(!out.contains("corrupt"), "{out}");
@@ -73,31 +81,51 @@ async fn restart(cluster: &mut Cluster, index: usize, build: Build) {
     .await;
 }
 
-/// Panics if an operation fails.
-async fn load(client: Client, stop: CancellationToken) -> BTreeMap<String, String> {
-    let mut written = BTreeMap::new();
-    for round in (0..).take_while(|_| !stop.is_cancelled()) {
-        written = write_all(&client, &keys(40), &round.to_string()).await;
-        check_all(&client, &written).await;
-    }
-    written
+/// Writes and reads a key in each shard, and counts in entities that it moves. It panics if an operation fails, is lost
+/// or is repeated.
+struct Load {
+    rounds: watch::Receiver<i64>,
+    task: JoinHandle<BTreeMap<String, String>>,
 }
 
-/// Counts in a few entities, and moves each to the next region. Panics if an addition fails, is lost or is repeated.
-async fn load_entities(client: Client, stop: CancellationToken) {
-    let mut moves = 0;
-    for (round, region) in (1..).zip(REGIONS.into_iter().cycle()) {
-        let is_last = stop.is_cancelled();
-        for id in ["ann", "bob", "cat"] {
-            let user = client.entity("users", id).unwrap();
-            assert_eq!(user.add("visits", 1).await, Ok(round), "{id}");
-            moves += usize::from(user.move_to(region).await == Ok(Moved::Done));
-        }
-        if is_last {
-            break;
-        }
+impl Load {
+    fn start(client: Client) -> Self {
+        let (done, rounds) = watch::channel(0);
+        let task = tokio::spawn(async move {
+            let (keys, mut moves) = (["a", "é"].map(str::to_owned), 0);
+            let mut round = 0;
+            loop {
+                round += 1;
+                let written = write_all(&client, &keys, &round.to_string()).await;
+                check_all(&client, &written).await;
+                let user = client.entity("users", "ann").unwrap();
+                assert_eq!(user.add("visits", 1).await, Ok(round));
+                let region = REGIONS[round as usize % REGIONS.len()];
+                moves += usize::from(user.move_to(region).await == Ok(Moved::Done));
+                if done.send(round).is_err() {
+                    assert!(moves >= 9, "only {moves} moves");
+                    return written;
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        });
+        Self { rounds, task }
     }
-    assert!(moves >= 9, "only {moves} moves");
+
+    async fn await_round(&self) {
+        let mut rounds = self.rounds.clone();
+        let goal = *rounds.borrow() + 2;
+        rounds
+            .wait_for(|done| *done >= goal)
+            .await
+            .expect("the load failed");
+    }
+
+    /// Returns the last acknowledged writes.
+    async fn finish(self) -> BTreeMap<String, String> {
+        drop(self.rounds);
+        self.task.await.unwrap()
+    }
 }
 
 fn assert_formats(cluster: &Cluster, format: u32) {
@@ -118,65 +146,60 @@ async fn hosts_roll_forward_and_back_with_entities() {
         .hosts
         .iter_mut()
         .for_each(|host| start(host, Build::Previous));
-    cluster.init(4).await;
-    cluster.wait_until_settled(4).await;
-    let stop = CancellationToken::new();
-    let loading = tokio::spawn(load(cluster.client().await, stop.clone()));
+    cluster.init(2).await;
+    cluster.wait_until_settled(2).await;
     query(&cluster, "collection create users").await;
-    let entities = tokio::spawn(load_entities(cluster.client().await, stop.clone()));
+    let load = Load::start(cluster.client().await);
 
     for (index, build) in [Build::Current, Build::Current, Build::Held]
         .into_iter()
         .enumerate()
     {
-        restart(&mut cluster, index, build).await;
+        restart(&mut cluster, &load, index, build).await;
     }
-    assert_version_is_held(&cluster).await;
+    assert_version(&cluster, PREVIOUS_VERSION, usize::from(PREVIOUS_VERSION < LATEST)).await;
 
     for build in [Build::Previous, Build::Current] {
         for index in 0..3 {
             assert_formats(&cluster, PREVIOUS_VERSION + 1);
-            restart(&mut cluster, index, build).await;
+            restart(&mut cluster, &load, index, build).await;
         }
     }
-    eventually("the version rises", || async {
-        let status = admin(&cluster, &["status"]);
-        (status["cluster_version"] == LATEST)
-            .then_some(())
-            .ok_or(status.to_string())
-    })
-    .await;
+    assert_version(&cluster, LATEST, 0).await;
     assert_formats(&cluster, LATEST + 1);
-    stop.cancel();
-    check_all(&cluster.client().await, &loading.await.unwrap()).await;
-    entities.await.unwrap();
+    check_all(&cluster.client().await, &load.finish().await).await;
     query(&cluster, "collection check users").await;
-    assert_older_host_is_refused(&mut cluster).await;
+    assert_older_host_is_refused(&cluster).await;
     // The test harness captures `eprintln!`, but not this. `tests/compat/run` looks for the line.
     let line = format!("upgraded from {previous}\n");
     std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
 
-async fn assert_version_is_held(cluster: &Cluster) {
-    eventually("the status names the host that holds the version", || async {
-        let status = admin(cluster, &["status"]);
-        (status["upgrade_waits_for"].as_array().map(Vec::len) == Some(1))
+/// Waits until the cluster has that version, and names so many hosts that hold it back.
+async fn assert_version(cluster: &Cluster, version: u32, holders: usize) {
+    let admin = cluster.admin();
+    eventually("the version is as expected", || async {
+        let rules = admin.rules().await.map_err(|error| error.to_string())?;
+        (rules.cluster_version == version && rules.upgrade_waits_for.len() == holders)
             .then_some(())
-            .ok_or(status.to_string())
+            .ok_or(format!("{rules:?}"))
     })
     .await;
 }
 
-async fn assert_older_host_is_refused(cluster: &mut Cluster) {
-    let late = cluster.add_host();
-    start(&mut cluster.hosts[late], Build::Previous);
-    let log = cluster.hosts[late].folder.join("host.log");
-    eventually("an older host is refused", || async {
-        let log = std::fs::read_to_string(&log).unwrap();
-        log.contains(&format!("the cluster is at version {LATEST}"))
-            .then_some(())
-            .ok_or(log)
-    })
-    .await;
+/// Asks to join as a host that supports one version less.
+async fn assert_older_host_is_refused(cluster: &Cluster) {
+    let mut join = tonic::Request::new(JoinRequest::default());
+    join.metadata_mut()
+        .insert("godwit-cluster-version", (LATEST - 1).into());
+    let seed = format!("http://{}", cluster.hosts[0].address);
+    let refusal = AdminClient::connect(seed)
+        .await
+        .unwrap()
+        .join(join)
+        .await
+        .unwrap_err();
+    let reason = format!("the cluster is at version {LATEST}");
+    assert!(refusal.message().contains(&reason), "{refusal}");
     assert_eq!(cluster.admin().hosts().await.unwrap().hosts.len(), 3);
 }

@@ -20,7 +20,7 @@ struct Release {
     limits: &'static [&'static str],
 }
 
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release {
         directory: "tests/compat/0.2.0",
         lease: 0x73a3_fc89_5def_4b5c,
@@ -42,6 +42,12 @@ const RELEASES: [Release; 4] = [
     Release {
         directory: "tests/compat/0.5.0",
         lease: 0x6ed2_851e_b1c2_7775,
+        rules: &["shop/", r#""zone""#, "orders/", "everywhere"],
+        limits: &["123456789", ":2345678"],
+    },
+    Release {
+        directory: "tests/compat/0.6.0",
+        lease: 0x7133_a1e6_1a63_b1f6,
         rules: &["shop/", r#""zone""#, "orders/", "everywhere"],
         limits: &["123456789", ":2345678"],
     },

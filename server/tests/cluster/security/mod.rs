@@ -4,6 +4,7 @@
 mod certificates;
 mod collections;
 mod compat;
+mod compat_program;
 mod etcd;
 mod exposure;
 mod grants;

@@ -106,11 +106,6 @@ async fn retry_after_deletion(regions: &Regions<'_>, name: String) -> anyhow::Re
 /// Fails only if a call does. Nobody else uses the name.
 async fn retry_creation_and_pin(regions: &Regions<'_>, name: String) -> anyhow::Result<()> {
     let (run, entity) = (regions.run, regions.entity(&regions.clients[0], &name));
-    anyhow::ensure!(
-        regions.clients[0]
-            .supports(client::Feature::RetryOutcomes)
-            .await?
-    );
     let host = run.below(usize::MAX);
     let create = EntityRequest {
         entity: entity.name().to_owned(),
@@ -147,7 +142,6 @@ async fn retry_creation_and_pin(regions: &Regions<'_>, name: String) -> anyhow::
 /// Fails only if a call does. Nobody else uses the name.
 async fn overtake_in_lane(regions: &Regions<'_>, name: String) -> anyhow::Result<()> {
     let (run, entity) = (regions.run, regions.entity(&regions.clients[0], &name));
-    anyhow::ensure!(regions.clients[0].supports(client::Feature::Lanes).await?);
     let add = async |number| {
         let id = format!("godwit-lane/{name}/{number}");
         post_add_as(run, run.below(usize::MAX), &entity, 1, id).await
