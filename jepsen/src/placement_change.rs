@@ -3,8 +3,8 @@
 
 use client::proto::change_replicas_request::Change;
 use client::proto::{
-    ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, CloseWindowRequest, PrefixRule,
-    SetBalancerRequest, SetPrefixRuleRequest, ShardStatus, Survive, VoteShift,
+    ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, CloseWindowRequest, SetBalancerRequest,
+    SetPrefixRuleRequest, ShardStatus, Survive, VoteShift,
 };
 use client::{AdminClient, AdminError};
 use godwit_testnet::REGIONS;
@@ -152,7 +152,7 @@ async fn change_rule(admin: &AdminClient, chance: &mut Chance) -> Result<ChangeR
         _ => (rule.regions, rule.clear_regions) = (vec![region_of(first), region_of(first + 1)], false),
     }
     match request == ChangeRulesRequest::default() {
-        true => set_prefix_rule(admin, rule).await,
+        true => admin.set_prefix_rule(rule).await,
         false => admin.change_rules(request).await,
     }
 }
@@ -171,31 +171,9 @@ fn no_rule(prefix: &'static [u8]) -> SetPrefixRuleRequest {
 /// Removes the prefix rules, which may leave a lost replica without a host to be rebuilt on.
 pub(crate) async fn lift_prefix_rules(admin: &AdminClient) -> Result<(), AdminError> {
     for prefix in PREFIXES {
-        set_prefix_rule(admin, no_rule(prefix)).await?;
+        admin.set_prefix_rule(no_rule(prefix)).await?;
     }
     Ok(())
-}
-
-/// Sets `rule`, also at a host of the previous release, which lacks that call and needs no flag to widen a rule.
-async fn set_prefix_rule(
-    admin: &AdminClient,
-    rule: SetPrefixRuleRequest,
-) -> Result<ChangeRulesReply, AdminError> {
-    let reply = admin.set_prefix_rule(rule.clone()).await;
-    if !matches!(reply, Err(AdminError::Incompatible { .. })) {
-        return reply;
-    }
-    let mut request = ChangeRulesRequest::default();
-    if rule.clear_regions && rule.clear_home {
-        request.remove_prefix = Some(rule.prefix);
-    } else {
-        request.set_prefix = Some(PrefixRule {
-            prefix: rule.prefix,
-            regions: rule.regions,
-            home_region: rule.home_region,
-        });
-    }
-    admin.change_rules(request).await
 }
 
 fn with_role(shard: &ShardStatus, role: &str) -> Vec<u64> {

@@ -48,15 +48,6 @@ impl Lineage {
 }
 
 impl Roster {
-    /// The roster of a host of release 0.3, which adopts nothing and judges only earlier eras.
-    pub fn of_era(era: Era, in_use: BTreeSet<ReplicaId>) -> Self {
-        Self {
-            era,
-            in_use,
-            ..Self::default()
-        }
-    }
-
     /// Whether an earlier placement group made the replica, so that the state may never have known it.
     pub fn may_have_missed(&self, replica: ReplicaId) -> bool {
         Era::of(replica) < self.era
@@ -81,7 +72,9 @@ impl Placement {
     pub fn roster(&self, host: HostId) -> Roster {
         let mut roster = Roster {
             last_replica: ReplicaId(self.last.replica),
-            ..Roster::of_era(self.era(), self.replicas_in_use(host))
+            era: self.era(),
+            in_use: self.replicas_in_use(host),
+            ..Roster::default()
         };
         for shard in self.unconfirmed_shards() {
             let mut range = shard.range.clone();

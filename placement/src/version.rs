@@ -41,7 +41,7 @@ impl ClusterVersion {
     /// Release 0.6: the entries and files that enforce `docs/reference/guarantees.md`.
     pub const GUARANTEES: Self = Self(9);
     /// The lowest version at which this build serves. Older data opens, and is raised to it first.
-    pub const SERVED_MIN: Self = Self(8);
+    pub const SERVED_MIN: Self = Self::GUARANTEES;
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::GUARANTEES;
 }

@@ -725,10 +725,8 @@ fn failure_of(endpoint: &str, effect: Effect, status: &Status) -> AdminError {
     match status.code() {
         _ if status.source().is_some() => lost(effect, cause),
         Code::Unavailable => AdminError::Unreachable { cause },
-        // A host that checks rights also marks such a call as denied, and release 0.5 words it so.
-        Code::Unimplemented => AdminError::Incompatible {
-            message: cause.replace("permission denied: ", ""),
-        },
+        // A host that checks rights also marks such a call as denied.
+        Code::Unimplemented => AdminError::Incompatible { message: cause },
         _ if status.metadata().contains_key(AdminClient::DENIED_METADATA) => AdminError::PermissionDenied {
             message: status.message().to_owned(),
         },
@@ -753,14 +751,13 @@ mod tests {
     #[test]
     fn a_call_that_a_secure_host_lacks_is_incompatible() {
         let failure = |code, message: &str| {
-            let mut status = Status::new(code, format!("permission denied: {message}"));
+            let mut status = Status::new(code, message);
             let marker = "1".parse().unwrap();
             status.metadata_mut().insert(AdminClient::DENIED_METADATA, marker);
             failure_of("a:7420", Effect::Changes, &status)
         };
         let unknown = failure(Code::Unimplemented, "unknown to this host");
         assert!(matches!(unknown, AdminError::Incompatible { .. }), "{unknown:?}");
-        assert!(!unknown.to_string().contains("denied"), "{unknown}");
         let denied = failure(Code::PermissionDenied, "this needs the role admin");
         assert!(
             matches!(denied, AdminError::PermissionDenied { .. }),

@@ -13,7 +13,6 @@ use futures_util::future::{BoxFuture, try_join_all};
 use crate::entity::layout::{self, KeyKind};
 use crate::error::{End, Failure};
 use crate::proto::{self, EntityWrite, Put, TransactionResult, action::Act, mutation};
-use crate::request::Operation;
 use crate::retry::Backoff;
 use crate::setback::Refusal;
 use crate::txn::{Budget, between, recorded_outcome};
@@ -56,7 +55,7 @@ impl PendingKey {
 impl Client {
     /// Stores a value, exactly once, under a key that sorts after all earlier appends to `prefix`, and returns that
     /// key: the prefix and 17 printable bytes. Appends do not conflict with each other, and a reader that continues
-    /// after its last key misses none. Needs write access to the prefix, and [`Feature::Append`](crate::Feature::Append).
+    /// after its last key misses none. Needs write access to the prefix.
     pub async fn append(
         &self,
         prefix: impl Into<Bytes>,
@@ -155,17 +154,6 @@ impl Put {
         self.append = Some(proto::Append {
             receipt: receipt.into(),
         });
-    }
-}
-
-impl Operation {
-    pub(crate) fn has_appends(&self) -> bool {
-        let has_any = |list: &[proto::Action]| appends_of(list).next().is_some();
-        match self {
-            Self::Mutation(mutation::Op::Transaction(it)) => has_any(&it.then) || has_any(&it.otherwise),
-            Self::Mutation(mutation::Op::Step(step)) => step.part().is_some_and(|part| has_any(&part.writes)),
-            _ => false,
-        }
     }
 }
 

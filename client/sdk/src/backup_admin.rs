@@ -1,4 +1,4 @@
-//! Admin calls for the settings that a backup holds, and for restores, which need cluster version 9.
+//! Admin calls for the settings that a backup holds, and for restores.
 
 use std::time::Duration;
 

@@ -18,8 +18,8 @@ use crate::{
     setback::Refusal,
 };
 
-/// The cluster version of release 0.5.
-const VERSION_MIN: u32 = 8;
+/// The cluster version of release 0.6.
+const VERSION_MIN: u32 = 9;
 
 /// A part of the API that older releases lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,7 +175,7 @@ impl ReportedVersions {
         }
         Err(ConnectError::Incompatible {
             message: format!(
-                "this client needs cluster version {VERSION_MIN}: upgrade all hosts to release 0.5 or later first"
+                "this client needs cluster version {VERSION_MIN}: finish the upgrade to release 0.6 first"
             ),
         })
     }
@@ -201,11 +201,7 @@ impl Cluster {
     }
 
     /// Fails as incompatible unless all hosts understand the feature.
-    pub(crate) async fn require(
-        &self,
-        feature: Feature,
-        timeout: std::time::Duration,
-    ) -> Result<(), Failure> {
+    async fn require(&self, feature: Feature, timeout: std::time::Duration) -> Result<(), Failure> {
         if self.has(feature) {
             return Ok(());
         }
@@ -238,7 +234,7 @@ impl Cluster {
 }
 
 impl Client {
-    /// Whether all hosts understand a feature. They always do up to cluster version 8.
+    /// Whether all hosts understand a feature. They always do up to cluster version 9.
     pub async fn supports(&self, feature: Feature) -> Result<bool, ReadError> {
         match self.cluster.require(feature, self.deadline()).await {
             Ok(()) => Ok(true),

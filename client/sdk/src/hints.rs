@@ -39,17 +39,17 @@ impl Hints {
         });
     }
 
+    /// 0 is no time.
     pub(crate) fn note_clock(&self, address: &str, clock_ms: u64, now: Duration) {
-        self.clocks().insert(address.to_owned(), (clock_ms, now));
+        if clock_ms > 0 {
+            self.clocks().insert(address.to_owned(), (clock_ms, now));
+        }
     }
 
     /// `Request.open_session_ms` for a session that begins now at `address`. `None` before any host has
-    /// reported its clock, and while one has reported 0, which is no time.
+    /// reported its clock.
     pub(crate) fn open_session_ms(&self, address: &str, now: Duration) -> Option<u64> {
         let clocks = self.clocks();
-        if clocks.values().any(|(clock_ms, _)| *clock_ms == 0) {
-            return None;
-        }
         let (clock_ms, at) = clocks.get(address).or_else(|| clocks.values().next())?;
         let passed_ms = u64::try_from(now.saturating_sub(*at).as_millis()).ok()?;
         Some(
@@ -93,13 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_are_implicit_only_while_every_known_host_supports_that() {
+    fn sessions_are_implicit_once_a_host_has_reported_its_clock() {
         let (hints, now) = (Hints::default(), Duration::from_secs(3));
         assert_eq!(hints.open_session_ms("a", now), None);
         hints.note_clock("a", 50_000, Duration::from_secs(1));
         assert_eq!(hints.open_session_ms("b", now), Some(42_000));
         hints.note_clock("b", 0, now);
-        assert_eq!(hints.open_session_ms("a", now), None);
+        assert_eq!(hints.open_session_ms("b", now), Some(42_000));
         hints.note_clock("b", 60_000, now);
         assert_eq!(hints.open_session_ms("b", now), Some(50_000));
     }

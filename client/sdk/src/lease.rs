@@ -139,7 +139,6 @@ impl Client {
         &self,
         asked: proto::LeaseStatus,
     ) -> Result<Option<(Bytes, LeaseStatus)>, ReadError> {
-        let key = asked.key.clone();
         match self.perform(Operation::LeaseStatus(asked)).await?.result {
             reply::Result::Lease(found) => Ok(found.exists.then(|| {
                 let status = LeaseStatus {
@@ -148,8 +147,7 @@ impl Client {
                     keys_total: found.keys_total,
                     keys: found.keys,
                 };
-                // Hosts of release 0.5 look only at the key.
-                (if found.key.is_empty() { key } else { found.key }, status)
+                (found.key, status)
             })),
             _ => Err(self.failed(misread()).into()),
         }

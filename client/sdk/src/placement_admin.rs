@@ -3,7 +3,6 @@
 use tonic::transport::Channel;
 
 use crate::admin::{AdminClient, Effect};
-use crate::confine::Confined;
 use crate::error::AdminError;
 use crate::proto::placement_admin_client::PlacementAdminClient;
 use crate::proto::{
@@ -12,7 +11,7 @@ use crate::proto::{
     CollectionRequest, CollectionsReply, CollectionsRequest, ConfinedCollectionReply,
     ConfinedCollectionRequest, EntityCounts, EraseReply, EraseRequest, ExplainEntityReply,
     ExplainEntityRequest, MigrationReply, RecoverPlacementReply, RecoverPlacementRequest, RulesReply,
-    RulesRequest, SetPrefixRuleRequest,
+    RulesRequest,
 };
 
 pub(crate) type Stub = PlacementAdminClient<Channel>;
@@ -29,37 +28,9 @@ impl AdminClient {
             .await
     }
 
-    /// Changes placement rules, without widening a jurisdiction. If it names regions, it answers once they hold, or with
-    /// why they do not. Otherwise it answers once the change is logged, and shards move afterwards.
-    pub async fn change_rules(
-        &self,
-        mut request: ChangeRulesRequest,
-    ) -> Result<ChangeRulesReply, AdminError> {
-        let Some(rule) = request.set_prefix.take_if(|rule| !rule.regions.is_empty()) else {
-            return self.log_rules(request).await;
-        };
-        let set = SetPrefixRuleRequest {
-            prefix: rule.prefix.clone(),
-            regions: rule.regions,
-            home_region: rule.home_region,
-            reason: request.reason.clone(),
-            ..SetPrefixRuleRequest::default()
-        };
-        let mut reply = self.set_prefix_rule(set).await?;
-        if reply.refused.is_empty() {
-            reply = self.log_rules(request).await?;
-        }
-        if reply.refused.is_empty()
-            && let Err(error) = self
-                .wait_until_confined(Confined::Prefix(rule.prefix), |_| {})
-                .await
-        {
-            reply.refused = error.to_string();
-        }
-        Ok(reply)
-    }
-
-    async fn log_rules(&self, request: ChangeRulesRequest) -> Result<ChangeRulesReply, AdminError> {
+    /// Changes placement rules. Answers once the change is logged, and shards move afterwards. A prefix's regions are
+    /// refused here: [`Self::set_prefix_rule`] sets them.
+    pub async fn change_rules(&self, request: ChangeRulesRequest) -> Result<ChangeRulesReply, AdminError> {
         let ask = |channel, request: ChangeRulesRequest| async move {
             Stub::new(channel).change_rules(request).await
         };
@@ -176,16 +147,7 @@ impl AdminClient {
     pub async fn erase(&self, id: u64) -> Result<EraseReply, AdminError> {
         let ask = |channel, request: EraseRequest| async move { Stub::new(channel).erase(request).await };
         let (limit, request) = (self.shared.config.deadline, EraseRequest { id });
-        let mut reply: EraseReply = self.call_service(limit, Effect::Idempotent, request, ask).await?;
-        let is_outdated = reply.remains.is_empty();
-        for host in &mut reply.hosts {
-            if is_outdated && host.state() == crate::proto::ErasureState::Done {
-                host.set_state(crate::proto::ErasureState::Failed);
-                "release 0.5 erases only what is past its retention; finish the upgrade"
-                    .clone_into(&mut host.reason);
-            }
-        }
-        Ok(reply)
+        self.call_service(limit, Effect::Idempotent, request, ask).await
     }
 
     /// Releases the prefix of a collection that has no entities.

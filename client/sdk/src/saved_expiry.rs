@@ -43,10 +43,9 @@ impl ReportedClock {
 
 impl Client {
     /// Turns a saved expiry time into the TTL that is left, so that the clock of the shard's leader does not matter.
-    /// With hosts before release 0.5, which report no clock to compare with, the time stays as it is.
     #[must_use]
     pub fn restored_expiry(&self, saved: Expiry) -> Expiry {
-        let (Expiry::AtUnixMs(unix_ms), 1..) = (saved, self.cluster.clock.0.load(Relaxed)) else {
+        let Expiry::AtUnixMs(unix_ms) = saved else {
             return saved;
         };
         let [earlier_ms, _] = self.wall_clocks_ms();

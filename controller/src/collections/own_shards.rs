@@ -130,9 +130,8 @@ impl Collections {
 
 /// The collections that can have an entity with a shard of its own.
 fn moving_collections(state: &Placement) -> Vec<String> {
-    let is_supported = state.supports(placement::ClusterVersion::GUARANTEES);
     let collections = state.collections().iter();
-    let regional = collections.filter(|(_, slots)| is_supported && slots.len() > 1);
+    let regional = collections.filter(|(_, slots)| slots.len() > 1);
     regional.map(|(name, _)| name.to_owned()).collect()
 }
 

@@ -1,8 +1,7 @@
 //! Raises the cluster version once every member supports a higher one.
 //!
 //! Hosts are polled outside the log, since an older host would stop at a new kind of entry. One that does not
-//! answer counts as old, until it is back or decommissioned. So does one on which a holder exceeds its share of memory,
-//! since version 9 would stop that holder's writes.
+//! answer counts as old, until it is back or decommissioned.
 //!
 //! Below [`ClusterVersion::SERVED_MIN`] the controller only observes and upgrades, so its other tasks may take that
 //! version for granted.
@@ -92,10 +91,6 @@ impl Repairer {
         let mut control = self.term.control(host).ok()?;
         let limit = POLL_TIMEOUT.max(self.observer.poll_timeout(host));
         let reply = tokio::time::timeout(limit, control.version(request)).await;
-        let reply = reply.ok()?.ok()?.into_inner();
-        Some(ClusterVersion(match reply.exceeds_share {
-            true => reply.supported.min(ClusterVersion::GUARANTEES.0 - 1),
-            false => reply.supported,
-        }))
+        Some(ClusterVersion(reply.ok()?.ok()?.into_inner().supported))
     }
 }

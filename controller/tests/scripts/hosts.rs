@@ -37,7 +37,6 @@ pub(crate) struct HostScript {
     /// Why it has no room for a split.
     pub(crate) shortage: String,
     pub(crate) supported: Option<u32>,
-    pub(crate) exceeds_share: bool,
     /// The replicas that failed a scrub that it led.
     pub(crate) failed_scrubs: Vec<u64>,
     pub(crate) lacks: BTreeSet<ShardId>,
@@ -88,7 +87,6 @@ impl FakeHosts {
             }
         };
         let supported = own.supported.unwrap_or(ClusterVersion::LATEST.0);
-        let exceeds_share = own.exceeds_share;
         macro_rules! reply {
             ($it:tt: $kind:ty => $reply:expr) => {
                 unary(request, |$it: $kind| $reply).await
@@ -96,7 +94,7 @@ impl FakeHosts {
         }
         match method.as_str() {
             "Observe" => reply!(it: ObserveRequest => self.observe(host, &own, it)),
-            "Version" => reply!(_: VersionRequest => VersionReply { supported, exceeds_share }),
+            "Version" => reply!(_: VersionRequest => VersionReply { supported }),
             "TakeWindow" => reply!(it: TakeWindowRequest => self.take_window(host, WindowId(it.window))),
             "AccessTotals" => reply!(_: AccessTotalsRequest => self.access_totals(host)),
             "SampledVisits" => reply!(_: SampledVisitsRequest => SampledVisitsReply::default()),

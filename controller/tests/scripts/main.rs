@@ -9,7 +9,7 @@
 //! run DURATION
 //! host N [silent=BOOL] [delay=DURATION] [refuses=TEXT] [full=BOOL] [supports=VERSION] [lacks=SHARD]
 //!        [ahead=DURATION] [cpu_wait=DURATION] [rtt=ZONE/DURATION] [foreign=BOOL] [found_corrupt=REPLICA]
-//!        [exceeds_share=BOOL] [shortage=TEXT]
+//!        [shortage=TEXT]
 //! shard N [leader=HOST] [bytes=N] [reads=ZONE/PER_SECOND]
 //! home SHARD HOST, split SHARD KEY, collection NAME, join, pause ORIGIN, resume ORIGIN, factor N    an operator's entries
 //! validation [chooses=RULE]          the outcome of later trainings; without a rule they cannot start

@@ -167,7 +167,6 @@ impl Cluster {
                 "refuses" => host.refusal = value.to_owned(),
                 "shortage" => host.shortage = value.to_owned(),
                 "supports" => host.supported = Some(value.parse()?),
-                "exceeds_share" => host.exceeds_share = value.parse()?,
                 "found_corrupt" => host.failed_scrubs.push(value.parse()?),
                 "lacks" => host.lacks = [ShardId(value.parse()?)].into(),
                 "rtt" => {

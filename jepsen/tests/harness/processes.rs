@@ -127,15 +127,12 @@ async fn healing_replaces_a_lost_disk_in_a_region_that_a_rule_excludes() {
     let folder = Folder::new("excluded");
     let options = options(&folder, 3, Some(NetworkKind::Proxy));
     let cluster = Cluster::start(options).await.unwrap();
-    let rule = client::proto::PrefixRule {
+    let rule = client::proto::SetPrefixRuleRequest {
         regions: vec!["region-1".into(), "region-2".into()],
         ..Default::default()
     };
-    let request = client::proto::ChangeRulesRequest {
-        set_prefix: Some(rule),
-        ..Default::default()
-    };
-    cluster.admin().unwrap().change_rules(request).await.unwrap();
+    let admin = cluster.admin().unwrap();
+    assert_eq!(admin.set_prefix_rule(rule).await.unwrap().refused, "");
     cluster.spoil(3, cluster.layout().await.unwrap().id_of(3).unwrap());
 
     cluster.heal().await.unwrap();

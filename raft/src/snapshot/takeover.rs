@@ -6,8 +6,6 @@
 //! speak only to the receiver.
 //!
 //! What must hold: a leader counts an entry as replicated only after the receiver has accepted an append of its own that builds on it.
-//!
-//! A host of release 0.5 refuses the question. A copy to it ends with its sender's term, and as a leader it replaces the copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +21,6 @@ use super::send::{OpenCopy, Outgoing, Rounds, SendError};
 use super::transfers::{SnapshotProgress, Transfer};
 use crate::convert::{log_id_from_proto, log_id_to_proto};
 use crate::proto::message::Body;
-use crate::proto::refusal::Kind;
 use crate::proto::{self, CopyQuery, CopyState};
 use crate::types::{LogId, TypeConfig};
 
@@ -36,8 +33,8 @@ type Response = SnapshotResponse<TypeConfig>;
 
 #[derive(Debug, thiserror::Error)]
 enum QueryError {
-    #[error("the receiver is of release 0.5")]
-    Unsupported,
+    #[error("the receiver's answer is of another kind")]
+    Unexpected,
     #[error("{0}")]
     Unanswered(String),
 }
@@ -54,7 +51,6 @@ impl Outgoing {
                     return self.take_over(known, state).await;
                 }
                 Ok(_) => self.outlives_term = true,
-                Err(QueryError::Unsupported) => {}
                 Err(error) => return Err(Unreachable::new(&error).into()),
             }
         }
@@ -225,10 +221,8 @@ impl Outgoing {
         let (link, message) = (self.peers.link(self.host), self.message(Body::CopyQuery(query)));
         match link.call(message, QUERY_TIMEOUT).await {
             Ok(Body::CopyState(state)) => Ok(state),
-            Ok(Body::Refusal(refusal)) if refusal.kind() != Kind::Malformed => {
-                Err(QueryError::Unanswered(refusal.detail))
-            }
-            Ok(_) => Err(QueryError::Unsupported),
+            Ok(Body::Refusal(refusal)) => Err(QueryError::Unanswered(refusal.detail)),
+            Ok(_) => Err(QueryError::Unexpected),
             Err(error) => Err(QueryError::Unanswered(error.to_string())),
         }
     }

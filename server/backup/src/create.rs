@@ -69,7 +69,7 @@ pub struct Order {
     pub piece: Duration,
 }
 
-/// How a backup stands in its chain. Release 0.5 reads only the first form.
+/// How a backup stands in its chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Form {
     /// It lists every shard.

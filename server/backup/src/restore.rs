@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use client::{Action, Client, Expiry, KeyRange, KeyValue, Lease, MutationError, ReadError};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -31,8 +31,6 @@ const KEY_BYTES_SHOWN: usize = 100;
 const PAIRS_A_LINE: u64 = 100_000;
 /// A key that is absent this long before its time may have expired by a clock that runs a little faster.
 const EARLY_EXPIRY_MAX: Duration = Duration::from_secs(5);
-/// How far the wall clock of a leader before release 0.5, by which restored keys expire, may be ahead of this machine's.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// How long a restored key that had a lease lives. Backups do not hold the leases' own TTLs.
 pub const RESTORED_LEASE_TTL: Duration = Duration::from_secs(15);
@@ -453,13 +451,7 @@ impl Compared {
 }
 
 fn may_have_expired(expiry: Expiry) -> bool {
-    match expiry {
-        Expiry::Restored { ttl, .. } => ttl <= EARLY_EXPIRY_MAX,
-        Expiry::AtUnixMs(unix_ms) => {
-            Duration::from_millis(unix_ms) <= UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_SKEW_MAX
-        }
-        _ => false,
-    }
+    matches!(expiry, Expiry::Restored { ttl, .. } if ttl <= EARLY_EXPIRY_MAX)
 }
 
 #[cfg(test)]
@@ -472,13 +464,7 @@ mod tests {
             ttl: Duration::from_secs(seconds),
             unix_ms: 1,
         };
-        for (expiry, missing) in [
-            (Expiry::Never, 1),
-            (left(0), 0),
-            (left(30), 1),
-            (Expiry::AtUnixMs(1), 0),
-            (Expiry::AtUnixMs(u64::MAX), 1),
-        ] {
+        for (expiry, missing) in [(Expiry::Never, 1), (left(0), 0), (left(30), 1)] {
             let mut compared = Compared::default();
             compared.add_pair(&KeyValue::default(), expiry, None);
             assert_eq!(compared.missing, missing, "{expiry:?}");

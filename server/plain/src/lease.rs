@@ -30,12 +30,11 @@ pub(crate) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<Leas
         .into());
     }
     let digest = request_id::unnumbered(&request.request_id, &request)?;
-    let bits = request_id::lease_bits(&call, &request.request_id);
-    let digest = &request_id::for_lease(digest, call.user_name.as_deref(), bits);
+    let digest = &request_id::for_lease(digest, call.user_name.as_deref());
     let drawn = digest
         .first_chunk()
         .map_or_else(rand::random, |name| u64::from_be_bytes(*name));
-    let id = (drawn >> (u64::BITS - bits)).max(1);
+    let id = (drawn >> (u64::BITS - request_id::LEASE_BITS)).max(1);
     let (call, lease) = (
         &call,
         Lease {

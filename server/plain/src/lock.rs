@@ -29,13 +29,7 @@ pub(crate) async fn acquire(call: Call, request: LockRequest) -> Result<LockResp
     if request.ttl_ms > 0 {
         lock = lock.with_ttl(Duration::from_millis(request.ttl_ms));
     }
-    let bits = request_id::lease_bits(&call, &request.request_id);
-    let id = request_id::for_lock(
-        &request.request_id,
-        &request.name,
-        call.user_name.as_deref(),
-        bits,
-    )?;
+    let id = request_id::for_lock(&request.request_id, &request.name, call.user_name.as_deref())?;
     let (wait, left) = (request.wait_ms.map(Duration::from_millis), call.time_left());
     let limit = match wait {
         Some(wait) if wait < left => left,

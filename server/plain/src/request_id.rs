@@ -8,7 +8,6 @@ use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
-use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
 
 const BYTES_MAX: usize = 128;
@@ -16,6 +15,8 @@ const NAME_BYTES: usize = 16;
 /// Begins an id of the form `godwit-lane/LANE/NUMBER/TEXT`.
 const LANE_PREFIX: &str = "godwit-lane/";
 const NUMBER_BYTES: usize = 5;
+/// How many bits the ids of new leases have. A JSON reader that has only doubles keeps 53.
+pub(crate) const LEASE_BITS: u32 = f64::MANTISSA_DIGITS;
 
 /// Checks a request id and returns the value of `Mutation.request_id`; empty if there is no id.
 pub(crate) fn of(id: &str, request: &impl Message) -> Result<Bytes, CallError> {
@@ -63,24 +64,12 @@ pub(crate) fn of_method(method: &str, id: &str, request: &impl Message) -> Resul
     of(id, &[method.as_bytes(), &request.encode_to_vec()].concat())
 }
 
-/// How many bits the ids of new leases have. A JSON reader that has only doubles keeps 53. Hosts of release 0.5
-/// derive 63 from a request id, and a retry must find the same lease there.
-pub(crate) fn lease_bits(call: &Call, id: &str) -> u32 {
-    match id.is_empty() || call.client().is_known_to_support(client::Feature::RetryOutcomes) {
-        true => f64::MANTISSA_DIGITS,
-        false => i64::BITS - 1,
-    }
-}
-
-/// A lease's id is taken from its grant's digest, which must therefore differ between users. A retry across
-/// the change of [`lease_bits`] grants a second lease, and the unused one expires. It would otherwise return an id
-/// that was not granted.
-pub(crate) fn for_lease(digest: Bytes, user: Option<&str>, bits: u32) -> Bytes {
-    let narrow = (bits == f64::MANTISSA_DIGITS).then(|| format!("{}\0{bits}", user.unwrap_or_default()));
-    let user = narrow.as_deref().or(user);
-    let Some(((name, content), user)) = digest.split_at_checked(NAME_BYTES).zip(user) else {
+/// A lease's id is taken from its grant's digest, which must therefore differ between users.
+pub(crate) fn for_lease(digest: Bytes, user: Option<&str>) -> Bytes {
+    let Some((name, content)) = digest.split_at_checked(NAME_BYTES) else {
         return digest;
     };
+    let user = format!("{}\0{LEASE_BITS}", user.unwrap_or_default());
     let name = Sha256::digest([name, user.as_bytes()].concat());
     [&name[..NAME_BYTES], content].concat().into()
 }
@@ -90,7 +79,6 @@ pub(crate) fn for_lock(
     id: &str,
     name: &[u8],
     user: Option<&str>,
-    bits: u32,
 ) -> Result<Option<NonZeroU64>, InvalidRequest> {
     let (bytes, limit) = (id.len(), BYTES_MAX);
     if bytes > limit {
@@ -99,7 +87,8 @@ pub(crate) fn for_lock(
     let parts = [id.as_bytes(), name, user.unwrap_or_default().as_bytes()];
     let digest = Sha256::digest(parts.map(|part| Sha256::digest(part).to_vec()).concat());
     let drawn = digest.first_chunk().filter(|_| !id.is_empty());
-    Ok(drawn.and_then(|drawn| NonZeroU64::new((u64::from_be_bytes(*drawn) >> (u64::BITS - bits)).max(1))))
+    Ok(drawn
+        .and_then(|drawn| NonZeroU64::new((u64::from_be_bytes(*drawn) >> (u64::BITS - LEASE_BITS)).max(1))))
 }
 
 fn digest(id: &str, request: &impl Message) -> Bytes {
@@ -117,6 +106,15 @@ mod tests {
         assert_eq!(
             format!("{:x}", digest("abc", &())),
             "ba7816bf8f01cfea414140de5dae2223e3b0c44298fc1c14"
+        );
+    }
+
+    /// A grant that is retried across an upgrade must find its lease.
+    #[test]
+    fn the_digest_of_a_grant_is_stable() {
+        assert_eq!(
+            format!("{:x}", for_lease(digest("abc", &()), Some("ann"))),
+            "b01c5e98718049ed7ebc87ba4c5d5368e3b0c44298fc1c14"
         );
     }
 

@@ -40,9 +40,6 @@ pub struct ImportArgs {
     /// CSV with a header, JSON Lines or a JSON array; - is standard input
     #[arg(default_value = "-")]
     pub file: PathBuf,
-    /// Has no effect: keys that were attached to a lease are always skipped
-    #[arg(long)]
-    pub skip_leased: bool,
     /// The column or field that holds the key, such as id or _id.$oid [default: key]
     #[arg(long, value_name = "NAME")]
     pub key_field: Option<String>,

@@ -212,7 +212,7 @@ pub(super) fn summary_text(rules: &RulesReply) -> String {
     let version = match Vec::from_iter(rules.upgrade_waits_for.iter().map(u64::to_string)).join(", ") {
         hosts if hosts.is_empty() => rules.cluster_version.to_string(),
         hosts => format!(
-            "{}; held by host {hosts} (down, an older build, cluster_version_max, or the alarm SHARE)",
+            "{}; held by host {hosts} (down, an older build, or cluster_version_max)",
             rules.cluster_version
         ),
     };

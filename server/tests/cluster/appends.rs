@@ -283,13 +283,3 @@ async fn retries_return_the_same_keys_after_entities_have_moved() {
         "{refusal}"
     );
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn appends_wait_for_their_cluster_version() {
-    let cluster = Cluster::start_with(1, 1, &["cluster_version_max=8"]).await;
-    let sh = Shell::new(&cluster.addresses());
-    sh.expect(1, "`append` needs cluster version 9", "g kv append q/ v");
-    let refusal = post(&cluster, 0, "Append", &json!({"prefix": "cS8="})).await;
-    assert_eq!(refusal["error"]["code"], 9, "{refusal}");
-    assert_eq!(stored(&cluster.client().await, "q/").await.len(), 0);
-}

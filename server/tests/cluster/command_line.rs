@@ -268,7 +268,7 @@ async fn an_import_takes_csv_and_an_applications_own_json() {
 
     let row = r#"{"n": 18446744073709551616, "lease": 1, "key": "k", "value": {"b": 1.50}}"#;
     sh.run(&format!(
-        "echo '{row}' >rows; g kv import rows --ignore-field lease; g kv import rows --key-field n --skip-leased"
+        "echo '{row}' >rows; g kv import rows --ignore-field lease; g kv import rows --key-field n"
     ));
     assert_eq!(value("k"), r#"{"b": 1.50}"#);
     assert_eq!(value("18446744073709551616"), row);

@@ -1,16 +1,20 @@
-//! The folded shard and the restore points that release 0.5 stored open whole.
+//! The folded shard and the restore points that release 0.5 stored open whole, and its WAL gets bound.
 //!
 //! `tests/compat/README.md` describes the fixture.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use godwit_etcd::{Client, Endpoint, pb};
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::compat::{columns, query, unpack_archive};
-use super::harness::{Cluster, eventually, free_address, godwit};
+use super::harness::{Cluster, eventually, free_address, godwit, until};
 
 const ARCHIVE: &str = "tests/compat/0.5.0/folds.tar.xz";
+/// Held by the test that uses the port which the stored host has.
+static PORT: Mutex<()> = Mutex::const_new(());
 
 /// The fixture's two states.
 #[derive(Clone, Copy, PartialEq)]
@@ -19,16 +23,20 @@ enum State {
     Last,
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_released_folded_shard_opens() {
-    let (stored, mut cluster, etcd) = (unpack_archive(ARCHIVE), Cluster::processes(1), free_address());
+/// Describes the host of the unpacked archive.
+fn stored_host(stored: &Path, setting: String) -> Cluster {
+    let mut cluster = Cluster::processes(1);
     let host = &mut cluster.hosts[0];
     (host.address, host.zone, host.region) = ("127.0.0.1:20931".into(), "za".into(), "local");
     host.join = None;
-    host.settings = vec![
-        format!("data_dir={}", stored.path().join("a").display()),
-        format!("etcd.listen={etcd}"),
-    ];
+    host.settings = vec![format!("data_dir={}", stored.join("a").display()), setting];
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_folded_shard_opens() {
+    let (_port, stored, etcd) = (PORT.lock().await, unpack_archive(ARCHIVE), free_address());
+    let mut cluster = stored_host(stored.path(), format!("etcd.listen={etcd}"));
     // The second start reads what this build has added to the old files.
     for _ in 0..2 {
         cluster.hosts[0].kill();
@@ -37,6 +45,31 @@ async fn a_released_folded_shard_opens() {
         crate::compat::wait_for_latest_version(|| query(&cluster, "admin status")).await;
         query(&cluster, "admin scrub").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_wal_is_bound_when_the_cluster_version_rises() {
+    let (_port, stored) = (PORT.lock().await, unpack_archive(ARCHIVE));
+    let mut cluster = stored_host(stored.path(), "balancer.enabled=false".to_owned());
+    let (host, data) = (&mut cluster.hosts[0], stored.path().join("a"));
+    let anchor = data.join("replicas/wal.anchor");
+    assert!(!anchor.exists());
+    host.start("");
+    until("the WAL is bound", || anchor.exists()).await;
+    host.kill();
+
+    let older = unpack_archive(ARCHIVE);
+    std::fs::rename(data.join("log"), data.with_extension("own")).unwrap();
+    std::fs::rename(older.path().join("a/log"), data.join("log")).unwrap();
+    host.start("");
+    assert_eq!(host.wait_for_end().code(), Some(1));
+    assert!(host.log().contains("an older or a foreign one"), "{}", host.log());
+
+    std::fs::remove_dir_all(data.join("log")).unwrap();
+    std::fs::rename(data.with_extension("own"), data.join("log")).unwrap();
+    host.start("");
+    let found = cluster.client().await.get("row/00007").await.unwrap();
+    assert_eq!(found.pair.unwrap().value, "changed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use client::proto::placement_admin_client::PlacementAdminClient;
-use client::proto::{ChangeRulesRequest, PrefixRule};
+use client::proto::{ChangeRulesRequest, PrefixRule, SetPrefixRuleRequest};
+use client::{AdminError, Confined};
 
 use crate::command_line::Shell;
 use crate::harness::{Cluster, eventually};
@@ -28,14 +28,11 @@ fn has_secret(cluster: &Cluster, host: usize) -> bool {
     found.status().unwrap().success()
 }
 
-fn confining(prefix: &'static str, region: &str) -> ChangeRulesRequest {
-    ChangeRulesRequest {
-        set_prefix: Some(PrefixRule {
-            prefix: prefix.into(),
-            regions: vec![region.into()],
-            ..PrefixRule::default()
-        }),
-        ..ChangeRulesRequest::default()
+fn confining(prefix: &'static str, region: &str) -> SetPrefixRuleRequest {
+    SetPrefixRuleRequest {
+        prefix: prefix.into(),
+        regions: vec![region.into()],
+        ..SetPrefixRuleRequest::default()
     }
 }
 
@@ -56,20 +53,25 @@ async fn every_command_returns_once_its_rule_holds_and_the_keys_serve_meanwhile(
     is_done.store(true, Ordering::Relaxed);
     writing.await.unwrap();
 
-    let reply = cluster.admin().change_rules(confining("sdk/", "eu")).await;
+    let admin = cluster.admin();
+    let reply = admin.set_prefix_rule(confining("sdk/", "eu")).await;
     assert_eq!(reply.unwrap().refused, "");
+    let confined = admin.wait_until_confined(Confined::Prefix("sdk/".into()), |_| {});
+    confined.await.unwrap();
     client.put("sdk/ann", SECRET).await.unwrap();
 
-    let grpc = PlacementAdminClient::connect(format!("http://{}", cluster.hosts[0].address))
-        .await
-        .unwrap();
-    eventually("a plain call succeeds", || async {
-        let reply = grpc.clone().change_rules(confining("grpc/", "eu")).await;
-        let refused = reply.map_err(|status| status.to_string())?.into_inner().refused;
-        refused.is_empty().then_some(()).ok_or(refused)
-    })
-    .await;
-    client.put("grpc/ann", SECRET).await.unwrap();
+    let without_wait = ChangeRulesRequest {
+        set_prefix: Some(PrefixRule {
+            prefix: "other/".into(),
+            regions: vec!["eu".into()],
+            ..PrefixRule::default()
+        }),
+        ..ChangeRulesRequest::default()
+    };
+    match admin.change_rules(without_wait).await {
+        Err(AdminError::Refused { message }) => assert!(message.contains("SetPrefixRule"), "{message}"),
+        other => panic!("{other:?}"),
+    }
 
     let is_abroad = |name: &str| {
         let listed = sh.json("g keyspace list --json");

@@ -193,7 +193,7 @@ async fn leased_keys_and_locks_never_become_permanent() {
            g lock leader -- "$G" kv export >all; g kv delete --prefix '' --all
            echo '{"Key": "held", "Value": "", "Flags": 0, "LockIndex": 1, "Session": "adf4"}' >consul"#,
     );
-    for flags in ["", "--skip-leased", "--key-field key", "--value-field value"] {
+    for flags in ["", "--key-field key", "--value-field value"] {
         sh.expect(
             0,
             "2 keys with a lease: skipped",

@@ -22,6 +22,7 @@ mod command_line;
 mod compat;
 mod compat_entities;
 mod compat_folds;
+mod compat_shares;
 mod confinement;
 mod console;
 mod continuous;

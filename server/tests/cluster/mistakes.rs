@@ -49,19 +49,11 @@ async fn a_large_lease_id_is_also_a_string() {
 
 #[tokio::test]
 async fn a_version_hold_without_effect_says_so() {
-    let mut cluster = Cluster::start_with(1, 1, &["cluster_version_max=8"]).await;
-    let host = &mut cluster.hosts[0];
-    assert!(!host.log().contains("cluster_version_max="));
-    let identity = host.folder.join("data/identity");
-    let latest = format!("\"format\":{}", placement::ClusterVersion::LATEST.0 + 1);
-    for (max, warning) in [(99, "=99 has no effect"), (8, "=8 comes too late")] {
-        host.kill();
-        host.settings = vec![format!("cluster_version_max={max}")];
-        host.start("");
-        until(warning, || host.log().contains(warning)).await;
-        let has_risen = || std::fs::read_to_string(&identity).unwrap().contains(&latest);
-        until("the version rises", has_risen).await;
-    }
+    let cluster = Cluster::start_with(1, 1, &["cluster_version_max=99"]).await;
+    until("the host warns", || {
+        cluster.hosts[0].log().contains("=99 has no effect")
+    })
+    .await;
 }
 
 #[test]

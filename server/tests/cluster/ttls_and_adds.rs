@@ -6,6 +6,7 @@ use client::{
     Action, ActionResult, Client, Compare, Feature, KeyRange, KeyValue, MutationError, Transaction,
     WatchOptions,
 };
+use placement::ClusterVersion;
 use serde_json::{Value, json};
 
 use super::command_line::Shell;
@@ -209,43 +210,7 @@ async fn backups_and_exports_keep_expiry_times() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_newest_feature_is_listed_once_the_upgrade_is_finished() {
-    let newest = *Feature::ALL.last().unwrap();
-    let held = format!("cluster_version_max={}", newest.cluster_version() - 1);
-    let mut cluster = Cluster::start_with(1, 1, &[&held]).await;
-    let client = cluster.client().await;
-    assert_eq!(client.supports(newest).await, Ok(false));
-    let older = Feature::ALL
-        .iter()
-        .filter(|it| it.cluster_version() < newest.cluster_version());
-    let older = Vec::from_iter(older.map(|it| it.name()));
-    assert_eq!(
-        post(&cluster, "Features", json!({})).await["features"],
-        json!(older)
-    );
-
-    cluster.hosts[0].kill();
-    cluster.hosts[0].settings.clear();
-    cluster.hosts[0].start("");
-    eventually("the same client sees the upgrade", || async {
-        let supported = client.supports(newest).await;
-        (supported == Ok(true))
-            .then_some(())
-            .ok_or(format!("{supported:?}"))
-    })
-    .await;
-    let all = Vec::from_iter(Feature::ALL.iter().map(|it| it.name()));
-    eventually("the host lists every feature", || async {
-        let reply = post(&cluster, "Features", json!({})).await;
-        (reply["features"] == json!(all))
-            .then_some(())
-            .ok_or(reply.to_string())
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_host_names_the_feature_that_it_cannot_confirm() {
+async fn a_restarted_host_lists_the_features_of_the_served_version_without_a_controller() {
     let mut cluster = Cluster::start(1, 1).await;
     // The second of two hosts has no replica of the placement group, so it learns the version only from polls.
     let second = cluster.add_host();
@@ -268,8 +233,8 @@ async fn a_restarted_host_names_the_feature_that_it_cannot_confirm() {
     lists(&all, &[]).await;
     cluster.hosts.iter_mut().for_each(|host| host.kill());
     cluster.hosts[second].start("");
-    let of_version_8 = Feature::ALL.partition_point(|it| it.cluster_version() <= 8);
-    lists(&all[..of_version_8], &all[of_version_8..]).await;
+    let served = Feature::ALL.partition_point(|it| it.cluster_version() <= ClusterVersion::SERVED_MIN.0);
+    lists(&all[..served], &all[served..]).await;
     cluster.hosts[0].start("");
     lists(&all, &[]).await;
 }

@@ -259,23 +259,6 @@ async fn a_host_that_missed_the_beginning_does_not_serve_what_was_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_before_the_end_of_an_upgrade_changes_nothing() {
-    let settings = ["cluster_version_max=8"];
-    let ((_source, sh), target) = tokio::join!(one_host(), Cluster::start_with(1, 1, &settings));
-    sh.run("g collection create users; g backup create full");
-    let there = format!("--connect {}", target.hosts[0].address);
-    sh.expect(
-        1,
-        "nothing was restored",
-        &format!("g backup restore full --into-non-empty {there}"),
-    );
-    assert!(
-        sh.run(&format!("g collection list {there}"))
-            .contains("no collections")
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_that_takes_over_creates_the_missing_collections() {
     let ((_source, sh), target) = tokio::join!(one_host(), Cluster::start(1, 1));
     sh.run("g collection create users; retry g kv --entity users/ann put k v; g backup create full");

@@ -18,8 +18,7 @@ use crate::seam::within;
 use crate::txn::{Keeper, between};
 use crate::watch::Needs;
 use crate::{
-    Event, Feature, KeyRange, ReadError, SnapshotToken, Watch, WatchError, WatchFrom, WatchOptions,
-    WatchPosition,
+    Event, KeyRange, ReadError, SnapshotToken, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition,
 };
 
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -171,11 +170,6 @@ impl Collection {
     async fn find_lost(&self) -> Option<Vec<KeyRange>> {
         let client = &self.client;
         client.config().clock.sleep(PROBE_DELAY).await;
-        client
-            .supports(Feature::PartialFeeds)
-            .await
-            .ok()
-            .filter(|is_supported| *is_supported)?;
         let probe = Watch::new(&client.cluster, self.keys(), WatchOptions::default()).ok()?;
         let probe = probe.needing(Needs::Any).begin(client.deadline()).await.ok()?;
         Some(probe.lacking()).filter(|lost| !lost.is_empty())
@@ -257,10 +251,7 @@ impl CollectionWatch {
         let (Collection { client, name }, outage) = (&self.collection, &mut self.outage);
         let mut ranges = self.reorder.unaligned().to_vec();
         ranges.extend(self.watches.iter().flat_map(Watch::lacking));
-        outage.has_old_events = match ranges.is_empty() {
-            true => outage.has_old_events && !self.reorder.is_empty(),
-            false => outage.has_old_events || client.is_known_to_support(Feature::PartialFeeds),
-        };
+        outage.has_old_events = !ranges.is_empty() || outage.has_old_events && !self.reorder.is_empty();
         if ranges == outage.ranges {
             return false;
         }

@@ -168,7 +168,7 @@ impl Marker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Locator {
     pub(super) slot: u32,
-    /// The slot to whose region the entity has moved with a shard of its own. Release 0.5 takes that for a pin.
+    /// The slot to whose region the entity has moved with a shard of its own.
     pub(super) away: Option<u32>,
     pub(super) state: State,
 }

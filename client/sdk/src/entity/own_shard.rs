@@ -55,9 +55,6 @@ impl Entity {
                         return Err(Failure::refused(Refusal::TooLarge, reply.into_inner().refused));
                     }
                     Ok(Err(status)) => match status.code() {
-                        Code::Unimplemented => {
-                            return Err(Failure::refused(Refusal::TooLarge, "finish the upgrade"));
-                        }
                         Code::PermissionDenied | Code::Unauthenticated => {
                             return Err(Failure::refused(Refusal::Denied, status.message()));
                         }

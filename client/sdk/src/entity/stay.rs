@@ -110,7 +110,7 @@ impl Stay {
         }
     }
 
-    /// A host of release 0.5 also sends the keys between the marker and the range.
+    /// Leaves out the marker, and the keys between it and the range, which a host sends if the range is empty.
     fn changes(&self, events: Vec<Event>) -> Vec<Change> {
         let Some(slot) = self.slot else { return Vec::new() };
         let is_wanted = |event: &Event| {

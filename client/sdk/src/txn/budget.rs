@@ -62,9 +62,6 @@ impl Budget {
     }
 
     pub(crate) async fn send_as(&self, operation: Operation, request_id: Bytes) -> Result<Answer, Failure> {
-        if operation.has_appends() {
-            Box::pin(self.client.cluster.require(crate::Feature::Append, self.left())).await?;
-        }
         Box::pin(self.caller().call(operation).with_request_id(request_id).run()).await
     }
 

@@ -210,12 +210,12 @@ async fn an_overloaded_host_is_asked_again() {
 }
 
 #[tokio::test]
-async fn a_cluster_below_version_8_is_refused() {
+async fn a_cluster_below_version_9_is_refused() {
     let (cluster, _hosts) = FakeCluster::start(1, &[]).await;
-    cluster.set_cluster_version(7);
+    cluster.set_cluster_version(8);
     let error = Client::connect(cluster.config()).await.err();
     assert!(
-        matches!(&error, Some(ConnectError::Incompatible { message }) if message.contains("version 8")),
+        matches!(&error, Some(ConnectError::Incompatible { message }) if message.contains("version 9")),
         "{error:?}"
     );
 }

@@ -127,7 +127,7 @@ pub struct SampledAccess {
     pub key: Vec<u8>,
     /// Where it was accessed from.
     pub origin: Zone,
-    /// When, in milliseconds of workload time by its host's clock; 0 from a host of release 0.2.
+    /// When, in milliseconds of workload time by its host's clock; 0 in a window that release 0.2 stored.
     #[serde(default)]
     pub at_ms: u64,
     /// The keys of the transaction that it was part of.

@@ -45,7 +45,7 @@ pub struct HostConfig {
     /// Allow transparent huge pages (Linux). Concurrent reads get up to 10% faster, but an idle replica takes
     /// several times the memory.
     pub huge_pages: bool,
-    /// The highest cluster version that this host agrees to, at least 8; 0 for the highest that it supports. Set it to
+    /// The highest cluster version that this host agrees to, at least 9; 0 for the highest that it supports. Set it to
     /// the present version during an upgrade to keep a rollback possible.
     pub cluster_version_max: u32,
     /// Ceilings on what one client, request or connection may use.
@@ -405,7 +405,7 @@ impl Default for ScrubConfig {
 }
 
 impl ScrubConfig {
-    /// Settings files that releases up to 0.5 printed have 0, which must not turn scrubs off.
+    /// 0 means the default, and does not turn scrubs off.
     pub(crate) fn interval(&self) -> std::time::Duration {
         std::time::Duration::from_secs(match self.interval_s {
             0 => Self::default().interval_s,

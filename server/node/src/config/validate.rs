@@ -97,7 +97,7 @@ impl HostConfig {
         require(checks, "cluster_version_max", held == 0 || held >= served, || {
             format!(
                 "is {held}, but this release serves only from cluster version {served} on. Remove the setting on \
-                 release 0.5, and upgrade once `godwit admin status` shows version {served}"
+                 release 0.6, and upgrade once `godwit admin status` shows version {served}"
             )
         });
     }
@@ -618,8 +618,8 @@ mod tests {
 
     #[test]
     fn each_rule_names_its_field() {
-        assert_eq!(broken(|c| c.cluster_version_max = 7), ["cluster_version_max"]);
-        assert_eq!(broken(|c| c.cluster_version_max = 8), Vec::<&str>::new());
+        assert_eq!(broken(|c| c.cluster_version_max = 8), ["cluster_version_max"]);
+        assert_eq!(broken(|c| c.cluster_version_max = 9), Vec::<&str>::new());
         assert_eq!(broken(|c| c.listen = "7420".into()), ["listen"]);
         assert_eq!(broken(|c| c.listen = "127.0.0.1:70000".into()), ["listen"]);
         assert_eq!(broken(|c| c.listen = "::1:7420".into()), ["listen"]);

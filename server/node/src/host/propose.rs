@@ -32,7 +32,8 @@ impl Host {
     /// A command may be proposed more than once when an answer is lost on the way: every command is made so that a
     /// second application is refused or changes nothing. A refusal that may be due to the first is told as unknown.
     pub async fn propose(&self, command: &Command) -> Result<Response, ProposeFailure> {
-        // Earlier state machines neither guard jurisdictions nor know the wrappers that waive the guard.
+        // Admin calls are served while old data waits for its version to rise. Until then the state machine neither
+        // guards jurisdictions nor knows the wrappers that waive the guard.
         let command = match command {
             _ if self.cluster_version() >= ClusterVersion::GUARANTEES => command,
             // A host that starts must not judge itself by a replica that is behind.

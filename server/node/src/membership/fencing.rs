@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use godwit_control::proto::{Departures, EraReply, EraRequest, IdentifyReply};
-use placement::{Era, HostId, ReplicaId, Roster};
+use placement::{Era, HostId, Roster};
 use storage::seeded_bug;
 use tonic::Status;
 
@@ -34,7 +34,6 @@ impl Membership {
             era: state.era().0,
             controller_term: state.controller_term().0,
             map: Some(ShardMap::of(state).update()),
-            in_use: state.replicas_in_use(caller).iter().map(|id| id.0).collect(),
             roster: serde_json::to_vec(&state.roster(caller))
                 .expect("plain fields make a document")
                 .into(),
@@ -198,7 +197,12 @@ impl Membership {
 
     /// Returns the roster's map version, or 0 if it was of no use.
     async fn follow_roster(&self, reply: EraReply) -> Result<u64, RecoverError> {
-        let (era, roster) = (Era(reply.era), roster_of(&reply));
+        let era = Era(reply.era);
+        let Ok(roster) = serde_json::from_slice::<Roster>(&reply.roster)
+            .inspect_err(|error| tracing::error!(%error, "cannot read the roster of this host's replicas"))
+        else {
+            return Ok(0);
+        };
         let Some(Ok(map)) = reply
             .map
             .filter(|_| era >= self.host.era())
@@ -230,13 +234,4 @@ impl Membership {
         }
         Ok(version)
     }
-}
-
-fn roster_of(reply: &EraReply) -> Roster {
-    serde_json::from_slice(&reply.roster).unwrap_or_else(|_| {
-        Roster::of_era(
-            Era(reply.era),
-            reply.in_use.iter().copied().map(ReplicaId).collect(),
-        )
-    })
 }

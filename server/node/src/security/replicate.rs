@@ -249,10 +249,7 @@ async fn register_certificate(host: &Host) {
 async fn register_own_cas(host: &Host) {
     let own = BTreeSet::from_iter(host.config().etcd.with_own_ca().map(str::to_owned));
     let recorded = host.security().rights().auth.own_cas.get(&host.id()).cloned();
-    if own != recorded.unwrap_or_default()
-        && host.cluster_version() >= ClusterVersion::GUARANTEES
-        && !host.security().has_lost_rights()
-    {
+    if own != recorded.unwrap_or_default() && !host.security().has_lost_rights() {
         let change = host.change_auth(Actor::default(), AuthChange::OwnCas(host.id(), own));
         drop(timeout(POLL_INTERVAL, change).await);
     }

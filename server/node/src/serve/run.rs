@@ -408,7 +408,7 @@ fn start_upkeep(node: &Node) {
     host.spawn(maintenance::keep_caches_in_use(host.clone(), replicas.clone()));
     host.spawn(maintenance::keep_log_short(host.clone()));
     host.spawn(wal::trim_wal(host.clone()));
-    host.spawn(anchor::keep_wal_bound(host.clone()));
+    host.spawn(once_served(host, anchor::keep_wal_bound(host.clone())));
     host.spawn(once_served(host, retention::expire_versions(host.clone())));
     host.spawn(space::watch_space(host.clone()));
     host.spawn(stall::watch_disk(host.clone(), service.clone()));

@@ -434,7 +434,6 @@ impl Control for ControlService {
         prepared.map_err(|e| Status::internal(e.to_string()))?;
         Ok(Response::new(VersionReply {
             supported: self.host.supported_version().0,
-            exceeds_share: crate::upkeep::shares::delays_upgrade(&self.host).await,
         }))
     }
 
@@ -612,6 +611,10 @@ impl Control for ControlService {
         let order = request.into_inner();
         self.check_cluster(&order.cluster_id)?;
         self.check_host(order.to_host)?;
+        // An erasure proposes entries of the served version.
+        if let Some(reason) = crate::host::outdated_reason(&self.host) {
+            return Err(Status::unavailable(reason));
+        }
         let (has_ended, wait, failure) = match self.eraser.request(order.id) {
             erasure::Progress::Running(wait) => (false, wait.to_string(), String::new()),
             erasure::Progress::Done => (true, String::new(), String::new()),

@@ -72,7 +72,7 @@ impl ControlService {
         if let Some(cause) = local.store.corruption() {
             return Err(format!("the replica is damaged: {cause}"));
         }
-        // Other jobs may have taken the room since the controller asked, and one of release 0.5 does not ask.
+        // Other jobs may have taken the room since the controller asked.
         let Ok(claim) = self.claim_for_split(&local, DiskJob::BegunSplit) else {
             return Ok(false);
         };

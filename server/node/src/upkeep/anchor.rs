@@ -3,21 +3,16 @@
 use std::io;
 use std::time::Duration;
 
-use placement::ClusterVersion;
 use tokio::sync::oneshot;
 
-use crate::host::{Host, HostFailure, Identity, format_for};
+use crate::host::{Host, HostFailure};
 
 /// Checkpoints can be a minute apart. This bounds how much of the WAL can go missing unnoticed.
 const ANCHOR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Binds the WAL as soon as the cluster version allows it, and keeps its anchor recent.
+/// Binds the WAL, and keeps its anchor recent. The data directory must be ready for the served version.
 pub(crate) async fn keep_wal_bound(host: Host) {
-    let mut identities = host.identities();
-    let is_ready = |identity: &Identity| identity.format >= format_for(ClusterVersion::GUARANTEES);
-    let Ok(owner) = identities.wait_for(is_ready).await.map(|it| it.wal_owner()) else {
-        return;
-    };
+    let owner = host.identities().borrow().wal_owner();
     let (done, named) = oneshot::channel();
     let done = Box::new(move |outcome| drop(done.send(outcome)));
     host.log().name_owner(&owner, done);

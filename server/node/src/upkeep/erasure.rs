@@ -66,10 +66,6 @@ pub enum EraseError {
     Stalled(String),
     #[error("a keyspace's history holds deleted or overwritten data; compact {0}")]
     History(String),
-    #[error(
-        "only what is past its retention was erased; the rest needs cluster version 9, so finish the upgrade"
-    )]
-    Version,
 }
 
 #[derive(Default)]

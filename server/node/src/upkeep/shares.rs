@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use godwit_http::budget::{Account, Resource};
-use placement::ClusterVersion;
 
 use crate::host::{Host, Kept, NATIVE_TENANT, keyspace_tenant};
 
@@ -26,8 +25,6 @@ pub(crate) async fn watch_shares(host: Host) {
     let mut next_measurement = Duration::ZERO;
     loop {
         let (stored, now) = (host.stored(), host.uptime());
-        let is_enforced = host.cluster_version() >= ClusterVersion::GUARANTEES;
-        stored.is_enforced.store(is_enforced, Relaxed);
         stored.forget_old(now);
         if now >= next_measurement || host.is_memory_scarce() || stored.has_others() {
             (holders, next_measurement) = (measure(&host).await, now + IDLE_INTERVAL);
@@ -36,15 +33,6 @@ pub(crate) async fn watch_shares(host: Host) {
         stored.note_full(full(&host, &holders));
         tokio::time::sleep(INTERVAL).await;
     }
-}
-
-/// Whether cluster version 9 must wait, because it would stop a holder's writes here.
-pub(crate) async fn delays_upgrade(host: &Host) -> bool {
-    if host.budget().memory_bytes() == 0 || host.cluster_version() >= ClusterVersion::GUARANTEES {
-        return false;
-    }
-    // A host that is opening its replicas does not know yet.
-    !host.is_member() || !full(host, &measure(host).await).is_empty()
 }
 
 async fn measure(host: &Host) -> Holders {

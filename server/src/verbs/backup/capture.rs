@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Instant;
 
-use client::{Client, Feature, KeyRange, Location, StaleAnswers};
+use client::{Client, KeyRange, Location, StaleAnswers};
 use godwit_backup::{
     self as backup, CreateError, Form, History, Manifest, Order, Progress, Source, Unavailable,
 };
@@ -102,12 +102,6 @@ impl<'a> Capture<'a> {
 
     pub(super) fn policy(&self) -> Option<&SavedPolicy> {
         self.continuity.as_ref()?.policy.as_ref()
-    }
-
-    /// Whether the cluster can no longer return to release 0.5, so that backups may take every [`Form`].
-    pub(super) fn is_upgraded(&self) -> bool {
-        // This feature came with cluster version 9.
-        self.source.client.is_known_to_support(Feature::RetryOutcomes)
     }
 
     /// See [`Historian::advance`].

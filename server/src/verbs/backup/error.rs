@@ -148,10 +148,6 @@ pub enum BackupError {
     #[error("there is no unfinished restore {0}; `godwit admin alarms` lists them")]
     NoRestore(u64),
     #[error(
-        "nothing was restored: a restore needs cluster version 9. Finish the upgrade, or use the hosts' own release"
-    )]
-    OldCluster,
-    #[error(
         "nothing was restored: {what} must stay in {regions}, but {obstacle}. Change the hosts or the cluster's rule, \
          or let the values leave those regions with --widen"
     )]

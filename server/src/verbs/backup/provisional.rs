@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use client::proto::{BeginRestoreRequest, EndRestoreRequest, KeyRun, UnfinishedRestore};
-use client::{AdminClient, AdminError, Client};
+use client::{AdminClient, Client};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -52,10 +52,7 @@ impl Provisional {
     async fn close(connect: &ConnectArgs, scratch: &mut Scratch) -> Result<Option<Self>, VerbError> {
         let admin = responsive_operator(connect).await?;
         let cluster = Cluster { connect, admin };
-        let unfinished = match cluster.admin.restores().await {
-            Err(AdminError::Incompatible { .. }) => return Ok(None),
-            reply => cluster.answer(reply)?,
-        };
+        let unfinished = cluster.answer(cluster.admin.restores().await)?;
         if !unfinished.iter().all(is_provisional) {
             return Ok(None);
         }

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use client::Client;
 use client::proto::{BeginRestoreRequest, EndRestoreRequest, KeyRun, UnfinishedRestore};
-use client::{AdminError, Client};
 use godwit_backup::{
     self as backup, Chain, Closure, Differences, KeyspaceFile, Part, RestoreError, RestoreOptions, Restored,
     Selection,
@@ -53,7 +53,7 @@ pub(super) fn is_part(args: &BackupRestoreArgs) -> bool {
 
 /// Refuses a dry run on closed keys, whose reads would be retried until their deadline.
 pub(super) async fn refuse_closed(connect: &ConnectArgs, part: &Part) -> Result<(), VerbError> {
-    // A dry run also works before cluster version 9, where the call fails and nothing is closed.
+    // This only shortens a failure, so a dry run goes on without the answer.
     let unfinished = responsive_operator(connect)
         .await?
         .restores()
@@ -280,10 +280,7 @@ impl Target<'_> {
     }
 
     async fn unfinished(&self) -> Result<Vec<UnfinishedRestore>, VerbError> {
-        match self.cluster.admin.restores().await {
-            Err(AdminError::Incompatible { .. }) => Err(BackupError::OldCluster.into()),
-            reply => self.cluster.answer(reply),
-        }
+        self.cluster.answer(self.cluster.admin.restores().await)
     }
 
     fn taken_over(&self, unfinished: &[UnfinishedRestore]) -> Option<u64> {

@@ -87,14 +87,6 @@ impl Tip {
         self.followed.0 + self.followed.1.elapsed().as_millis() as u64
     }
 
-    /// While the cluster may return to release 0.5, which knows no bases.
-    pub(super) fn plan_compatibly(&self) -> Plan {
-        match self.size.points == 0 || self.may_begin_chain() && self.is_chain_complete() {
-            true => Plan::Full,
-            false => Plan::Incremental,
-        }
-    }
-
     pub(super) fn plan(&self) -> Plan {
         match self.may_begin_chain() && (self.is_unchecked || self.is_chain_complete()) {
             _ if self.size.points == 0 => Plan::Full,
@@ -172,15 +164,11 @@ mod tests {
         for (points, due, otherwise) in [(0, Plan::Full, Plan::Full), (1, Plan::Anchor, Plan::Incremental)] {
             let mut tip = Tip::new(points, &args);
             (tip.size.points, tip.followed.0) = (points, 3_600_000);
-            assert_eq!(
-                (tip.plan(), tip.plan_compatibly()),
-                (otherwise, otherwise),
-                "without rules"
-            );
+            assert_eq!(tip.plan(), otherwise, "without rules");
             tip.followed.0 *= 2;
-            assert_eq!((tip.plan(), tip.plan_compatibly()), (due, Plan::Full));
+            assert_eq!(tip.plan(), due);
             tip.postpone_full(Duration::from_secs(60));
-            assert_eq!((tip.plan(), tip.plan_compatibly()), (otherwise, otherwise));
+            assert_eq!(tip.plan(), otherwise);
         }
     }
 

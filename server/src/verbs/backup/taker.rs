@@ -181,11 +181,7 @@ impl<'a> Taker<'a> {
 
     async fn take(&mut self, plan: &mut Option<Plan>) -> Result<Staged, VerbError> {
         let mut capture = self.connect().await?;
-        // Release 0.5 can neither restore nor continue a partial point.
-        let staged = match capture.is_upgraded() {
-            true => Box::pin(self.take_available(&mut capture, plan)).await?,
-            false => Box::pin(self.take_without(&Unavailable::default(), &mut capture, plan)).await?,
-        };
+        let staged = Box::pin(self.take_available(&mut capture, plan)).await?;
         self.capture = Some(capture);
         Ok(staged)
     }
@@ -227,10 +223,7 @@ impl<'a> Taker<'a> {
         if self.follower.head.get().is_none() {
             self.tip.size = ChainSize::default();
         }
-        let (plan, form) = match capture.is_upgraded() {
-            true => (*plan.get_or_insert(self.tip.plan()), Form::Sparse),
-            false => (*plan.get_or_insert(self.tip.plan_compatibly()), Form::Complete),
-        };
+        let plan = *plan.get_or_insert(self.tip.plan());
         let plan = if lost.is_empty() { plan } else { plan.in_outage() };
         let (kind, form) = match plan {
             Plan::Full => (Kind::Full, Form::Complete),
@@ -238,8 +231,8 @@ impl<'a> Taker<'a> {
                 capture.forget_settings();
                 (Kind::Incremental, Form::Complete)
             }
-            Plan::Incremental | Plan::Beside { .. } => (Kind::Incremental, form),
-            Plan::Rebased { anchor, .. } => (Kind::Rebased { anchor }, form),
+            Plan::Incremental | Plan::Beside { .. } => (Kind::Incremental, Form::Sparse),
+            Plan::Rebased { anchor, .. } => (Kind::Rebased { anchor }, Form::Sparse),
         };
         let base = self.tip.manifest.as_ref().filter(|_| kind != Kind::Full);
         let order = order(self.follower, base)?;

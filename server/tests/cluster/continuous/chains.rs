@@ -1,8 +1,8 @@
 //! What the points of a chain hold, and what the follower does when one is damaged.
 
 use super::support::{Background, directory, manifests};
-use crate::command_line::{Shell, one_host};
-use crate::harness::{Cluster, until};
+use crate::command_line::one_host;
+use crate::harness::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_point_omits_idle_shards_and_damage_ends_its_chain() {
@@ -61,23 +61,6 @@ async fn a_point_omits_idle_shards_and_damage_ends_its_chain() {
             &format!("g backup restore repo --at {time} --prefix a --exact {flags}"),
         );
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn before_the_end_of_an_upgrade_points_keep_the_previous_format() {
-    let cluster = Cluster::start_with(1, 2, &["cluster_version_max=8"]).await;
-    let sh = Shell::new(&cluster.addresses());
-    let mut follower = Background::start(&sh, "", "follow repo --every 100ms --full-every 500ms");
-    until("a second chain begins", || follower.fulls() >= 2).await;
-    follower.next_point().await;
-    assert_eq!(follower.stop("TERM").await, Some(0));
-    for manifest in manifests(&directory(&sh).join("repo")) {
-        assert!(
-            manifest["format"] == 1 && manifest["shards"][1].is_object(),
-            "{manifest}"
-        );
-    }
-    assert!(!sh.run("ls repo/points").contains(".base"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -153,21 +153,3 @@ async fn the_parts_of_another_host_or_cluster_are_refused() {
     site.restart(&[0, 1]);
     site.assert_holds(0, "first").await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_wal_is_bound_when_the_cluster_version_rises() {
-    let mut site = Site(crate::harness::Cluster::start_with(1, 1, &["cluster_version_max=8"]).await);
-    site.write(0, "first").await;
-    site.kill(&[0]);
-    assert!(!site.data(0).join(ANCHOR).exists());
-    let (log, older) = (site.data(0).join("log"), site.data(0).with_extension("older"));
-    copy(&log, &older);
-    site.0.hosts[0].settings.clear();
-    site.restart(&[0]);
-    site.stop_bound(&[0]).await;
-    swap(&log, &older);
-    site.assert_refuses(0, "an older or a foreign one");
-    swap(&log, &older);
-    site.restart(&[0]);
-    site.assert_holds(0, "first").await;
-}

@@ -265,13 +265,6 @@ async fn an_erasure_removes_the_sum_in_an_idle_session_and_the_files_of_unfinish
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erasure_fails_before_the_upgrade_is_finished() {
-    let (_cluster, sh) = one_host(&["cluster_version_max=8"]).await;
-    let report = sh.expect(1, "", "g admin erase --wait");
-    assert!(report.contains("finish the upgrade"), "{report}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_names_the_copy_of_an_interrupted_import() {
     use godwit_etcd::copy::{Existing, Loader, Reach};
 

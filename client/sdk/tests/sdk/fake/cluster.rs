@@ -103,7 +103,7 @@ struct State {
     silent: Option<u64>,
     /// 0: hosts report no clock, so sessions are explicit.
     clock_ms: u64,
-    /// `None`: that of release 0.5.
+    /// `None`: that of release 0.6.
     cluster_version: Option<u32>,
 }
 
@@ -211,7 +211,7 @@ impl FakeCluster {
     }
 
     pub(super) fn cluster_version(&self) -> u32 {
-        self.state().cluster_version.unwrap_or(8)
+        self.state().cluster_version.unwrap_or(9)
     }
 
     pub(super) fn clock_ms(&self) -> u64 {

@@ -197,10 +197,10 @@ impl AlarmKind {
                  keys and compact."
             }
             Self::Share => {
-                "These tenants get no more of what is named (of memory, from cluster version 9 on), and the others go \
-                 on. For memory, delete keys and compact until it is below the size that is named, which takes a \
-                 while, or give the host more memory; for native keys, adding a host helps too. Otherwise look \
-                 for a client that leaks, or raise `limits.connections_max` or `watch.host_watches_max`."
+                "These tenants get no more of what is named, and the others go on. For memory, delete keys and \
+                 compact until it is below the size that is named, which takes a while, or give the host more \
+                 memory; for native keys, adding a host helps too. Otherwise look for a client that leaks, or \
+                 raise `limits.connections_max` or `watch.host_watches_max`."
             }
             Self::SlowDisk => {
                 "Check the host's volume. If it does not recover, add another host and run `godwit admin \

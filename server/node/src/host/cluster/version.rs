@@ -20,7 +20,7 @@ pub(crate) fn outdated_reason(host: &Host) -> Option<String> {
     (!host.has_served_version()).then(|| {
         format!(
             "the data is at cluster version {}, and this host serves from version {} on. The version rises once all \
-             members run release 0.5 or later and answer; decommission dead ones on 0.5",
+             members run this release and answer; decommission dead ones with the release that they ran",
             host.prepared_version(),
             ClusterVersion::SERVED_MIN
         )
@@ -49,23 +49,10 @@ impl Host {
 
     /// Why `cluster_version_max` does not keep a rollback to its version possible, if it does not.
     pub(crate) fn version_hold_warning(&self) -> Option<String> {
-        let (max, prepared) = (
+        hold_warning(
             ClusterVersion(self.config().cluster_version_max),
             self.prepared_version(),
-        );
-        if max.0 > 0 && max < prepared {
-            return Some(format!(
-                "cluster_version_max={max} comes too late: the data directory is at version {prepared} already, and \
-                 allows no rollback to a release that lacks it. Remove the setting, or raise it to {prepared}"
-            ));
-        }
-        (max >= ClusterVersion::LATEST).then(|| {
-            format!(
-                "cluster_version_max={max} has no effect, since this build ends at version {}. To keep a rollback \
-                 possible, set it to the version from before the upgrade",
-                ClusterVersion::LATEST
-            )
-        })
+        )
     }
 
     pub(crate) fn prepared_version(&self) -> ClusterVersion {
@@ -75,5 +62,38 @@ impl Host {
     /// Whether the gate is open. Unlike [`Self::cluster_version`], this is known from the start, and never falls.
     pub fn has_served_version(&self) -> bool {
         self.prepared_version() >= ClusterVersion::SERVED_MIN
+    }
+}
+
+fn hold_warning(max: ClusterVersion, prepared: ClusterVersion) -> Option<String> {
+    if max.0 > 0 && max < prepared {
+        return Some(format!(
+            "cluster_version_max={max} comes too late: the data directory is at version {prepared} already, and \
+             allows no rollback to a release that lacks it. Remove the setting, or raise it to {prepared}"
+        ));
+    }
+    (max >= ClusterVersion::LATEST).then(|| {
+        format!(
+            "cluster_version_max={max} has no effect, since this build ends at version {}. To keep a rollback \
+             possible, set it to the version from before the upgrade",
+            ClusterVersion::LATEST
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hold_below_the_data_directory_comes_too_late() {
+        let (latest, earlier) = (
+            ClusterVersion::LATEST,
+            ClusterVersion(ClusterVersion::LATEST.0 - 1),
+        );
+        assert_eq!(hold_warning(ClusterVersion(0), latest), None);
+        assert_eq!(hold_warning(earlier, earlier), None);
+        let warning = hold_warning(earlier, latest);
+        assert!(warning.is_some_and(|text| text.contains("comes too late")));
     }
 }

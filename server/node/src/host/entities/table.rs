@@ -75,8 +75,7 @@ enum News {
     Arrival {
         record: Record,
         is_unproven: bool,
-        /// The slot that it leaves, and the accesses that made it move. Release 0.5 sends none.
-        #[serde(default)]
+        /// The slot that it leaves, and the accesses that made it move.
         cause: Option<(u8, u16)>,
     },
     /// It was used again after an unproven move.

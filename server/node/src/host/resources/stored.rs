@@ -5,7 +5,6 @@
 //! free is the distance to NOMEMORY. [`Resource::Memory`] compares the two, for this host and for each voter that has
 //! reported little room.
 //!
-//! Before cluster version 9 only the admitted writes count, which still keeps a burst from overshooting the limit unseen.
 //! Nothing here is replicated, and no lock is taken unless a voter has little room.
 
 use std::collections::BTreeMap;
@@ -97,8 +96,6 @@ pub(crate) struct Stored {
     pub(crate) native_lease_bytes: AtomicU64,
     /// What the largest holder keeps beyond a checkpoint; 0 if that is negligible.
     pub(crate) largest_bytes: AtomicU64,
-    /// Whether cluster version 9 is active.
-    pub(crate) is_enforced: AtomicBool,
     /// How many samples were taken. Without any, this host has no limit.
     samples: AtomicU64,
     free_bytes: AtomicU64,
@@ -287,7 +284,6 @@ impl Stored {
             ),
         };
         let counted = |kept: Kept| match growth {
-            _ if !self.is_enforced.load(Relaxed) => Kept::default(),
             Growth::Restore(_) => Kept::default(),
             Growth::Write(bytes) if keyspace.is_none() && bytes < SMALL_GROWTH_BYTES => Kept {
                 lasting_bytes: kept.lasting_bytes / SMALL_GROWTH_PART,
@@ -361,30 +357,26 @@ mod tests {
         holding
     }
 
-    /// At version 9, with 50 MiB free.
+    /// With 50 MiB free.
     fn stored() -> Stored {
         let stored = Stored::default();
-        stored.is_enforced.store(true, Relaxed);
         stored.note_sample(200 * MIB, 150 * MIB, 0);
         stored
     }
 
     #[test]
-    fn the_largest_keyspace_is_refused_from_version_9_on_unless_it_is_being_restored() {
+    fn the_largest_keyspace_is_refused_unless_it_is_being_restored() {
         let (stored, large, smaller) = (stored(), keyspace(100), keyspace(99));
         let admit = |holding: &Holding, growth| stored.admit(HERE, &[], Some(holding), growth);
         assert_eq!(admit(&large, Growth::Write(1)), Err(Shortage::Share(1)));
         assert_eq!(admit(&smaller, Growth::Write(1)), Ok(()));
         assert_eq!(admit(&large, Growth::Restore(MIB)), Ok(()));
-        stored.is_enforced.store(false, Relaxed);
-        assert_eq!(admit(&large, Growth::Write(MIB)), Ok(()));
     }
 
     #[test]
-    fn a_burst_ends_at_its_share_in_every_version_and_holds_up_nobody_else() {
-        for (is_enforced, bytes, count) in [(true, MIB, 7), (false, MIB, 7), (true, 64 * MIB, 1)] {
+    fn a_burst_ends_at_its_share_and_holds_up_nobody_else() {
+        for (bytes, count) in [(MIB, 7), (64 * MIB, 1)] {
             let (stored, noisy, quiet) = (stored(), keyspace(0), keyspace(0));
-            stored.is_enforced.store(is_enforced, Relaxed);
             let write =
                 |holding: &Holding, bytes| stored.admit(HERE, &[], Some(holding), Growth::Write(bytes));
             assert_eq!((0..99).filter(|_| write(&noisy, bytes).is_ok()).count(), count);

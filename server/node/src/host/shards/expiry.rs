@@ -62,18 +62,7 @@ impl LocalShard {
         stamped_ms: u64,
         mutations: impl IntoIterator<Item = Bytes>,
     ) -> Bytes {
-        self.stamp(host)
-            .encode_under(self.newest_rules(host), stamped_ms, mutations)
-    }
-
-    /// The rules that all replicas are known to understand. They never fall.
-    pub(crate) fn newest_rules(&self, host: &Host) -> Rules {
-        match self.store.rules() >= Rules::V9
-            || host.cluster_version() >= placement::ClusterVersion::GUARANTEES
-        {
-            true => Rules::V9,
-            false => Rules::V8,
-        }
+        self.stamp(host).encode_under(Rules::V9, stamped_ms, mutations)
     }
 
     pub(crate) fn stamp(&self, host: &Host) -> Stamp {
@@ -156,7 +145,7 @@ impl LocalShard {
             expires_keys: true,
             ..self.stamp(host)
         };
-        let entry = stamp.encode_under(self.newest_rules(host), self.next_timestamp_ms(host), []);
+        let entry = stamp.encode_under(Rules::V9, self.next_timestamp_ms(host), []);
         let Ok(Ok((_, response))) = timeout(PROPOSAL_TIMEOUT, self.group.propose(entry)).await else {
             return false;
         };

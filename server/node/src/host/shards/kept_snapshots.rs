@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use placement::ClusterVersion;
 use storage::shard::Rules;
 use storage::shard::ttl::Stamp;
 
@@ -16,7 +15,6 @@ impl Host {
         let shard = local.group.id();
         if local.store.should_keep(revision, local.now_ms(self))
             && local.group.is_leader()
-            && self.cluster_version() >= ClusterVersion::GUARANTEES
             && self
                 .short_of_space(shard)
                 .or(self.short_of_memory(shard))

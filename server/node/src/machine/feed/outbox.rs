@@ -172,7 +172,7 @@ impl Outbox {
 
 impl Queued {
     /// Appends it, or its next part, to an encoded `WatchReplies`. Returns the number of its events, and what is left.
-    async fn encode(mut self, may_divide: bool, frame: &mut Vec<u8>) -> (usize, Option<Self>) {
+    async fn encode(mut self, frame: &mut Vec<u8>) -> (usize, Option<Self>) {
         let (id, excerpt, revision, sent_parts) = match &mut self {
             Self::Reply { reply, .. } => {
                 prost::encoding::message::encode(1, &*reply, frame);
@@ -186,7 +186,7 @@ impl Queued {
             } => (*id, &share.excerpt, *revision, sent_parts),
         };
         let (mut events, mut following) = (excerpt.bytes(), None);
-        if may_divide && events.len() > MESSAGE_BYTES_MAX {
+        if events.len() > MESSAGE_BYTES_MAX {
             let parts = excerpt.parts();
             let start = sent_parts.checked_sub(1).map_or(0, |last| parts[last].1);
             events = &events[start..parts[*sent_parts].1];
@@ -211,9 +211,9 @@ impl Queued {
     }
 }
 
-/// The frames for a client, each an encoded `WatchReplies`: as many replies in each as are ready, up to a slice. With
-/// `may_divide`, a reply that exceeds a frame leaves in parts, and keeps its room until the last.
-pub(crate) fn replies(outgoing: Outgoing, may_divide: bool) -> impl Stream<Item = Result<Bytes, Status>> {
+/// The frames for a client, each an encoded `WatchReplies`: as many replies in each as are ready, up to a slice.
+/// A reply that exceeds a frame leaves in parts, and keeps its room until the last.
+pub(crate) fn replies(outgoing: Outgoing) -> impl Stream<Item = Result<Bytes, Status>> {
     stream::unfold(
         (outgoing.0, None::<Queued>),
         move |(mut queue, rest)| async move {
@@ -222,14 +222,14 @@ pub(crate) fn replies(outgoing: Outgoing, may_divide: bool) -> impl Stream<Item 
                 None => queue.recv().await?,
             };
             let (mut frame, mut count) = (Vec::new(), 1);
-            let (mut events, mut rest) = first.encode(may_divide, &mut frame).await;
+            let (mut events, mut rest) = first.encode(&mut frame).await;
             while rest.is_none()
                 && count < FRAME_REPLIES_MAX
                 && events < slice::KEYS_MAX
                 && frame.len() < slice::BYTES_MAX
                 && let Ok(queued) = queue.try_recv()
             {
-                let (more, left) = queued.encode(may_divide, &mut frame).await;
+                let (more, left) = queued.encode(&mut frame).await;
                 (events, count, rest) = (events + more, count + 1, left);
             }
             Some((Ok(Bytes::from(frame)), (queue, rest)))
@@ -259,7 +259,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_way_takes_no_offer_and_has_room_once_it_is_read() {
         let (outbox, outgoing) = Outbox::with_own_budget(300);
-        let mut frames = std::pin::pin!(replies(outgoing, true));
+        let mut frames = std::pin::pin!(replies(outgoing));
         assert!(outbox.offer(told(1)) && outbox.offer(told(2)));
         assert!(!outbox.offer(told(3)), "no room for a third");
         outbox.started(4, 9);
@@ -308,7 +308,7 @@ mod tests {
                 revision: 7,
             })),
         };
-        let mut frames = std::pin::pin!(replies(outgoing, true));
+        let mut frames = std::pin::pin!(replies(outgoing));
         for expected in [vec![reply(0), reply(1)], vec![reply(2)]] {
             let frame = WatchReplies::decode(frames.next().await.unwrap().unwrap()).unwrap();
             assert_eq!(frame.replies, expected);
@@ -339,25 +339,23 @@ mod tests {
             with_puts: true,
             with_deletions: true,
         };
-        for (may_divide, expected) in [(true, vec![(2, 6), (2, 6), (2, 9)]), (false, vec![(6, 9)])] {
-            let (outbox, outgoing) = Outbox::with_own_budget(1);
-            let excerpt = page.whole(view, &mut Pace::new(outbox.account())).await;
-            outbox.send_events(1, Share::alone(excerpt, outbox.reserve(1).await.unwrap()), 9);
-            let mut frames = std::pin::pin!(replies(outgoing, may_divide));
-            for (count, revision) in expected {
-                assert!(outbox.reserve(1).now_or_never().is_none());
-                let frame = WatchReplies::decode(frames.next().await.unwrap().unwrap()).unwrap();
-                let events = vec![event.clone(); count];
-                assert!(frame.replies[0].reply == Some(Reply::Events(WatchEvents { events, revision })));
-            }
-            assert!(outbox.reserve(1).await.is_some());
+        let (outbox, outgoing) = Outbox::with_own_budget(1);
+        let excerpt = page.whole(view, &mut Pace::new(outbox.account())).await;
+        outbox.send_events(1, Share::alone(excerpt, outbox.reserve(1).await.unwrap()), 9);
+        let mut frames = std::pin::pin!(replies(outgoing));
+        for (count, revision) in [(2, 6), (2, 6), (2, 9)] {
+            assert!(outbox.reserve(1).now_or_never().is_none());
+            let frame = WatchReplies::decode(frames.next().await.unwrap().unwrap()).unwrap();
+            let events = vec![event.clone(); count];
+            assert!(frame.replies[0].reply == Some(Reply::Events(WatchEvents { events, revision })));
         }
+        assert!(outbox.reserve(1).await.is_some());
     }
 
     #[test]
     fn who_leaves_many_answers_unread_gets_no_other() {
         let (outbox, outgoing) = Outbox::with_own_budget(300);
-        let mut frames = std::pin::pin!(replies(outgoing, true));
+        let mut frames = std::pin::pin!(replies(outgoing));
         for id in 0..ANSWERS_MAX as u64 {
             assert_eq!(outbox.may_answer().now_or_never(), Some(true));
             outbox.started(id, 9);

@@ -13,7 +13,7 @@ use client::proto::{
 };
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use placement::auth::{AuthChange, ClusterRole, Mode, RealmChange};
-use placement::{ClusterVersion, Command, RestoreChange, SavedPolicy, SavedRights, Settings, repairs};
+use placement::{Command, RestoreChange, SavedPolicy, SavedRights, Settings, repairs};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
@@ -22,7 +22,7 @@ use super::restores;
 use super::rpc::{AdminService, FORWARD_TIMEOUT, answer_or_forward, passed_on};
 use crate::host::MESSAGE_BYTES_MAX;
 use crate::security::methods::Need;
-use crate::security::{Actor, Connection, await_version};
+use crate::security::{Actor, Connection};
 
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -104,10 +104,6 @@ impl BackupAdmin for AdminService {
 
     async fn restores(&self, request: Request<RestoresRequest>) -> Result<Response<RestoresReply>, Status> {
         answer_or_forward!(self, request, BackupAdminClient::restores);
-        // As a host of release 0.5 answers, so that a restore gives up before it changes any setting.
-        await_version(&self.host, ClusterVersion::GUARANTEES)
-            .await
-            .map_err(|refusal| Status::unimplemented(refusal.to_string()))?;
         Ok(Response::new(self.look(restores::list)?))
     }
 

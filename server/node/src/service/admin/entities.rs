@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::entity::{EntityError, Location, Moved, layout};
 use client::proto::placement_admin_client::PlacementAdminClient;
 use client::proto::{ExplainEntityReply, ExplainEntityRequest, RegionAccesses};
-use placement::{ClusterVersion, HostId, OWN_SHARDS_MAX};
+use placement::{HostId, OWN_SHARDS_MAX};
 use tonic::{Code, Request, Status};
 
 use super::rpc::{AdminService, passed_on};
@@ -92,8 +92,7 @@ impl AdminService {
             .and_then(|route| route.own_shard(id))
             .filter(|own| own.slot == slot);
         let own_shards: usize = map.collections.iter().map(|route| route.own_shards.len()).sum();
-        let may_get_shard = own.is_some()
-            || own_shards < OWN_SHARDS_MAX && self.host.cluster_version() >= ClusterVersion::GUARANTEES;
+        let may_get_shard = own.is_some() || own_shards < OWN_SHARDS_MAX;
         let is_on_its_way = own.map_or(region_slot != slot, |own| {
             own.on_its_way || own.region_slot != region_slot
         });

@@ -9,7 +9,7 @@ use client::proto::{EraseReply, ErasureState, HostErasure};
 use futures_util::future::join_all;
 use godwit_control::proto::{EraseOrder, EraseProgress};
 use placement::{HostId, HostState, Keyspace, Placement};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::rpc::AdminService;
 use crate::host::Host;
@@ -79,10 +79,8 @@ fn unfinished(copies: &[String]) -> String {
 
 async fn ask(host: &Host, member: &Member, id: u64, is_stale: bool) -> HostErasure {
     use ErasureState::{Done, Failed, Running, Unreached};
-    let outdated = "its release does not erase all; finish the upgrade";
     let (state, reason) = match order(host, member.id, &member.address, id).await {
         Ok(progress) if !progress.has_ended => (Running, progress.wait),
-        Ok(progress) if !progress.is_thorough => (Failed, outdated.to_owned()),
         Ok(_) if is_stale => (
             Failed,
             "the placement group has no quorum, so hosts may be missing".to_owned(),
@@ -91,7 +89,6 @@ async fn ask(host: &Host, member: &Member, id: u64, is_stale: bool) -> HostErasu
         Ok(progress) if !progress.failure.is_empty() => (Failed, progress.failure),
         Ok(_) if !member.copies.is_empty() => (Failed, unfinished(&member.copies)),
         Ok(_) => (Done, String::new()),
-        Err(status) if status.code() == Code::Unimplemented => (Failed, outdated.to_owned()),
         Err(status) => (Unreached, status.message().to_owned()),
     };
     HostErasure {

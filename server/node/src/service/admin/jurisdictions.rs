@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use godwit_control::proto::{PurgeSplitsOrder, RangeVersion};
 use placement::{Command, Confinement, HostId, PrefixRule, Region, RulesChange, Scope, ShardId};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::rpc::AdminService;
 
@@ -78,12 +78,6 @@ impl AdminService {
                     .iter()
                     .map(|(host, shards)| self.purge_splits(*host, shards));
                 for ((host, shards), left) in purges.iter().zip(join_all(Vec::from_iter(orders)).await) {
-                    if left
-                        .as_ref()
-                        .is_err_and(|status| status.code() == Code::Unimplemented)
-                    {
-                        reply.unmeetable = format!("host {} runs an earlier release; upgrade it", host.0);
-                    }
                     let left = left.unwrap_or(shards.len() as u64);
                     if left > reply.shards_left {
                         reply.shards_left = left;

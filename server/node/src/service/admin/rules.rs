@@ -16,13 +16,11 @@ use placement::{
 use tonic::{Request, Response, Status};
 
 use super::collections::Claim;
-use super::jurisdictions::{rule_with, unless_confined};
+use super::jurisdictions::rule_with;
 use super::rpc::{AdminService, FORWARD_TIMEOUT, answer_or_forward, passed_on};
 
 /// How long a host waits for the controller before it reports the rules from its own replica.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long `ChangeRules` waits for the regions that it names, within the deadline of any caller.
-const CONFINE_PATIENCE: Duration = Duration::from_secs(4);
 
 #[derive(Debug, thiserror::Error)]
 #[error("host {0} has no replica of the shard")]
@@ -67,6 +65,16 @@ impl PlacementAdmin for AdminService {
     ) -> Result<Response<ChangeRulesReply>, Status> {
         answer_or_forward!(self, request, PlacementAdminClient::change_rules);
         let request = request.into_inner();
+        // This call does not wait until regions hold, so its success would promise too much.
+        if request
+            .set_prefix
+            .as_ref()
+            .is_some_and(|rule| !rule.regions.is_empty())
+        {
+            return Err(Status::invalid_argument(
+                "ChangeRules sets no regions: call SetPrefixRule, and then Confinement until they hold",
+            ));
+        }
         let known =
             |rule: &proto::PrefixRule| self.look(|state| state.intent().rule_for(&rule.prefix).cloned());
         let known = request.set_prefix.as_ref().map(known).transpose()?.flatten();
@@ -75,15 +83,7 @@ impl PlacementAdmin for AdminService {
             reason: request.reason,
             now_ms: self.host.now_ms(),
         };
-        let mut refused = self.change(command).await?;
-        let confining = request.set_prefix.filter(|rule| !rule.regions.is_empty());
-        if let Some(rule) = confining.filter(|_| refused.is_empty()) {
-            // The rule is logged, so the caller must not take a failure for one without effect.
-            let reply = self
-                .await_confinement(&Scope::Prefix(rule.prefix.into()), CONFINE_PATIENCE)
-                .await;
-            refused = unless_confined(&reply.map_err(|status| Status::unknown(status.message()))?);
-        }
+        let refused = self.change(command).await?;
         Ok(Response::new(ChangeRulesReply { refused }))
     }
 

@@ -41,7 +41,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     part.refuse(|request| claims::orphan(host, request).or_else(|| claims::misstaged(host, request)));
     deletions::count_ranges(host, local, &mut part);
     markers::group_request_ids(&mut part);
-    appends::admit(host, local, &mut part);
+    appends::bind_receipts(&mut part);
     refuse_when_full(host, local, &mut part);
     Contention::admit(host, local, part);
 }

@@ -1,33 +1,13 @@
-//! The host's part in appends: the names of their receipts, and the gate of their cluster version, which lanes share.
+//! The host's part in appends: the names of their receipts.
 
-use client::Feature;
 use client::entity::layout::{self, KeyKind};
-use client::proto::Code;
-use placement::ClusterVersion;
 use storage::shard::command::Put;
-use storage::shard::{Rules, is_numbered};
 
 use super::spread::Part;
-use super::{authorize, markers, reply};
-use crate::host::{Host, LocalShard};
+use super::{authorize, markers};
 
-/// Refuses what the shard's next entry would misread, and binds the receipts of the rest.
-pub(super) fn admit(host: &Host, local: &LocalShard, part: &mut Part) {
-    part.refuse(|request| {
-        let feature = match request.mutation()? {
-            mutation if mutation.needs_appends() => Feature::Append,
-            mutation if is_numbered(&mutation.request_id) => Feature::Lanes,
-            _ => return None,
-        };
-        let is_early = local.newest_rules(host) < Rules::V9;
-        // A host that has just restarted knows only the announced version.
-        let code = || match host.prepared_version() < ClusterVersion::GUARANTEES {
-            true => Code::Invalid,
-            false => Code::Unavailable,
-        };
-        let message = || format!("`{}` needs cluster version 9: finish the upgrade", feature.name());
-        is_early.then(|| reply::error(request.id, code(), message()))
-    });
+/// Binds the receipts of the part's appends to their user and entity.
+pub(super) fn bind_receipts(part: &mut Part) {
     let user = part.caller.actor.user().map(|user| user.name.as_str());
     let has_receipt = |put: &Put| put.append.as_ref().is_some_and(|it| !it.receipt.is_empty());
     for request in &mut part.requests {

@@ -10,7 +10,7 @@
 use client::Client;
 use client::proto::request::Op;
 use client::proto::{Code, Error, Reply, Request};
-use placement::{ClusterVersion, Restore};
+use placement::Restore;
 use storage::seeded_bug;
 use storage::shard::ShardRange;
 use storage::shard::command::{Act, Action, Operation};
@@ -44,7 +44,7 @@ pub(super) fn admit(host: &Host, local: &LocalShard, part: &mut Part) {
     part.refuse(|request| {
         let error = match restore_id(request) {
             Some(id) => inactive(host, id),
-            None if is_unannounced(host, request) => Some(problem(Code::Invalid, UNANNOUNCED)),
+            None if is_unannounced(request) => Some(problem(Code::Invalid, UNANNOUNCED)),
             None if is_open => None,
             None => excluded(host, local, request, request.operation()),
         };
@@ -97,10 +97,8 @@ fn inactive(host: &Host, id: u64) -> Option<Error> {
 }
 
 /// Whether this is a write of a restore by release 0.5, which closes nothing and brings no rules.
-fn is_unannounced(host: &Host, request: &Decoded) -> bool {
-    request.user_id == Client::RESTORE_USER
-        && request.encoded().is_some()
-        && host.cluster_version() >= ClusterVersion::GUARANTEES
+fn is_unannounced(request: &Decoded) -> bool {
+    request.user_id == Client::RESTORE_USER && request.encoded().is_some()
 }
 
 fn excluded(

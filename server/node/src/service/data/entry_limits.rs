@@ -49,17 +49,6 @@ fn rejection_of(
     [limits, in_force]: &[Limits; 2],
     request: &Decoded,
 ) -> Option<Rejection> {
-    // Replicas of release 0.5 would hold a staged chunk to the limit of values.
-    if let Some(storage::shard::command::Operation::Put(put)) = request.operation()
-        && put.value.len() as u64 > limits.value_bytes_max
-        && host.cluster_version() < placement::ClusterVersion::GUARANTEES
-    {
-        return Some(Rejection::TooLarge(
-            Field::Value,
-            put.value.len() as u64,
-            limits.value_bytes_max,
-        ));
-    }
     let Some(mutation) = request.mutation() else {
         return Some(Rejection::Malformed);
     };

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use client::entity::layout;
 use client::proto::{Code, ReserveShardRequest};
-use placement::{
-    ClusterVersion, CollectionChange, CollectionError, Command, OWN_SHARDS_MAX, OwnShardChange, Response,
-};
+use placement::{CollectionChange, CollectionError, Command, OWN_SHARDS_MAX, OwnShardChange, Response};
 use tonic::Status;
 
 use super::authorize::Guard;
@@ -29,9 +27,6 @@ pub(super) async fn reserve(
             Code::PermissionDenied => Status::permission_denied(error.message),
             _ => Status::unavailable(error.message),
         })?;
-    if host.cluster_version() < ClusterVersion::GUARANTEES {
-        return Ok("an entity's own shard needs cluster version 9: finish the upgrade".to_owned());
-    }
     // The state machine would refuse too, but each of its refusals enters the history.
     let map = host.map();
     let count: usize = map.collections.iter().map(|route| route.own_shards.len()).sum();

@@ -18,27 +18,16 @@ use crate::host::{Host, LocalShard, ShardMap};
 const ROUTES_WAIT: Duration = Duration::from_millis(250);
 const MERGE_ROUND_TRIPS: u32 = 6;
 
-/// Where new routes may come from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
-    Map,
-    MapOrReplicas,
-}
-
 /// Refuses the requests once the keys of `local` are served again.
 pub(super) fn refuse(host: &Host, local: &LocalShard, part: Part) {
-    let source = match part.requests.iter().all(|request| request.takes_routes) {
-        true => Source::MapOrReplicas,
-        false => Source::Map,
-    };
-    if let Some(routes) = current_routes(host, local, source) {
+    if let Some(routes) = current_routes(host, local) {
         return part.answer(|request| stale_route(request.id, routes.clone()));
     }
     let (owner, local) = (host.clone(), local.clone());
     let limit = ROUTES_WAIT + host.longest_round_trip() * MERGE_ROUND_TRIPS;
     host.spawn(async move {
         let until = give_up_at(&part).min(part.received + limit);
-        let routes = tokio::time::timeout_at(until, await_routes(&owner, &local, source)).await;
+        let routes = tokio::time::timeout_at(until, await_routes(&owner, &local)).await;
         let routes = routes.unwrap_or_default();
         part.answer(|request| stale_route(request.id, routes.clone()));
     });
@@ -62,10 +51,7 @@ pub(super) fn await_successor(host: &Host, part: Part) {
 
 /// The refusal of a request that cannot wait.
 pub(super) fn refusal(host: &Host, local: &LocalShard, id: u64) -> Reply {
-    stale_route(
-        id,
-        current_routes(host, local, Source::MapOrReplicas).unwrap_or_default(),
-    )
+    stale_route(id, current_routes(host, local).unwrap_or_default())
 }
 
 fn stale_route(id: u64, routes: Bytes) -> Reply {
@@ -73,11 +59,11 @@ fn stale_route(id: u64, routes: Bytes) -> Reply {
     reply::failure(id, client::proto::Error { routes, ..problem })
 }
 
-async fn await_routes(host: &Host, local: &LocalShard, source: Source) -> Bytes {
+async fn await_routes(host: &Host, local: &LocalShard) -> Bytes {
     let mut maps = host.maps();
     loop {
         let (merged, split) = (host.neighbours().changed(), host.successions().settled.notified());
-        if let Some(routes) = current_routes(host, local, source) {
+        if let Some(routes) = current_routes(host, local) {
             return routes;
         }
         tokio::select! {
@@ -91,14 +77,13 @@ async fn await_routes(host: &Host, local: &LocalShard, source: Source) -> Bytes 
 
 /// The encoded routes of the shards that own the first key of `local` and the key after its last. `None` while a
 /// split or a merge leaves one of them without an owner.
-fn current_routes(host: &Host, local: &LocalShard, source: Source) -> Option<Bytes> {
+fn current_routes(host: &Host, local: &LocalShard) -> Option<Bytes> {
     let (map, range) = (host.map(), local.store.range());
     let owner = |key: &Bytes| {
         let mapped = map.shard_of(key)?;
         // A neighbor's versions are unrelated to this shard's.
         let overlaps = range.end.as_ref().is_none_or(|end| mapped.start < end);
         match overlaps && mapped.r#gen < range.r#gen {
-            true if source == Source::Map => None,
             true => local_route(host, local, key, mapped).filter(|route| supersedes(route, &map)),
             false => Some(mapped.clone()),
         }

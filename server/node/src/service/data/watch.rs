@@ -59,17 +59,12 @@ impl Watch for WatchService {
         };
         self.host.spawn(watches.run(first.calls, frames));
         let stop = self.host.stop().clone().cancelled_owned();
-        // The SDK of 0.5 and earlier sets this. It accepts large frames, and relies on whole revisions.
-        let is_whole = hello.sign_of_life_ms > 0;
-        let frames = rights.guard(replies(outgoing, !is_whole).take_until(stop).boxed());
-        let frames = match is_whole {
-            true => frames,
-            false => frames
-                .and_then(move |frame| split_encoded(account.clone(), frame))
-                .map_ok(|frames| stream::iter(frames).map(Ok))
-                .try_flatten()
-                .boxed(),
-        };
+        let frames = rights
+            .guard(replies(outgoing).take_until(stop).boxed())
+            .and_then(move |frame| split_encoded(account.clone(), frame))
+            .map_ok(|frames| stream::iter(frames).map(Ok))
+            .try_flatten()
+            .boxed();
         Ok(stream_response(frames))
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use client::proto::{Code, ReadMode, Reply, Request};
 use raft::{ProposeError, ReadError};
-use storage::shard::{Outcome, OutcomeKind, Refusal, Upkeep};
+use storage::shard::{Outcome, OutcomeKind, Refusal, Rules, Upkeep};
 
 use super::commit::commit_batch;
 use super::decoded::Decoded;
@@ -157,7 +157,7 @@ fn batch(host: &Host, local: &LocalShard, stamp_ms: u64, openings: Vec<Bytes>, p
     {
         let mut stamp = local.stamp(host);
         stamp.map_version_min = id;
-        return stamp.encode_under(local.newest_rules(host), stamp_ms, mutations);
+        return stamp.encode_under(Rules::V9, stamp_ms, mutations);
     }
     local.encode_batch(host, stamp_ms, mutations)
 }

@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use bytesize::ByteSize;
 use client::proto::Alarm;
 use godwit_http::budget::{Resource, Usage};
-use placement::ClusterVersion;
 
 use crate::host::{AlarmKind, Host};
 
@@ -13,14 +12,10 @@ use crate::host::{AlarmKind, Host};
 const NAMED_MAX: usize = 3;
 
 pub(super) fn alarm(host: &Host) -> Option<Alarm> {
-    let effect = match host.cluster_version() >= ClusterVersion::GUARANTEES {
-        true => "",
-        false => ", and cluster version 9 waits for it to shrink",
-    };
     let full = host.stored().full().into_iter().take(NAMED_MAX);
     let mut details = Vec::from_iter(full.map(|(tenant, bytes)| {
         let (held, target) = (ByteSize(bytes), ByteSize(host.stored().target_bytes(bytes)));
-        format!("{tenant}: {held} of memory, which must get below {target}{effect}")
+        format!("{tenant}: {held} of memory, which must get below {target}")
     }));
     let (usage, watches_max) = (host.budget().usage(), host.watches_max());
     let free = host.connections().free() as u64;

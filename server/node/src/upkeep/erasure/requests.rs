@@ -6,12 +6,10 @@
 
 use std::collections::VecDeque;
 
-use placement::ClusterVersion;
 use storage::seeded_bug;
-use tokio::time::sleep;
 
 use super::waiting::{Holdings, Wait, Waiting};
-use super::{CATCH_UP_TIMEOUT, EraseError, Eraser, POLL_PAUSE, replace_wal};
+use super::{EraseError, Eraser, replace_wal};
 use crate::host::Host;
 use crate::sync::lock;
 
@@ -104,9 +102,6 @@ impl Eraser {
         }
         // The host holds it while it opens its replicas.
         drop(self.replicas.lock_changes().await);
-        if !has_version(&self.host).await {
-            return self.erase_all().await.and(Err(EraseError::Version));
-        }
         let mut waiting = Waiting::new(&self.host, &self.replicas, id);
         loop {
             let Some(held) = dropped.run_until_cancelled(waiting.finish(&report)).await else {
@@ -165,13 +160,4 @@ fn verdict(host: &Host, held: &Holdings) -> Progress {
         true => Progress::Done,
         false => Progress::Failed(EraseError::History(named.join(", "))),
     }
-}
-
-/// A host that has just started learns the cluster version from the controller's next poll.
-async fn has_version(host: &Host) -> bool {
-    let until = host.uptime() + CATCH_UP_TIMEOUT;
-    while host.cluster_version() < ClusterVersion::GUARANTEES && host.uptime() < until {
-        sleep(POLL_PAUSE).await;
-    }
-    host.cluster_version() >= ClusterVersion::GUARANTEES
 }
