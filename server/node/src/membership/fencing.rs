@@ -138,10 +138,11 @@ impl Membership {
             if !self.host.shards_where(is_in_doubt).is_empty()
                 && let Ok(reply) = self.describe_era(self.era_request()).await
                 && Era(reply.era) == era
+                && let Some(roster) = roster_of(&reply)
             {
                 match self
                     .replicas
-                    .retire_frozen(&roster_of(&reply))
+                    .retire_frozen(&roster)
                     .await
                     .and(self.follow_roster(reply).await)
                 {
@@ -198,9 +199,7 @@ impl Membership {
     /// Returns the roster's map version, or 0 if it was of no use.
     async fn follow_roster(&self, reply: EraReply) -> Result<u64, RecoverError> {
         let era = Era(reply.era);
-        let Ok(roster) = serde_json::from_slice::<Roster>(&reply.roster)
-            .inspect_err(|error| tracing::error!(%error, "cannot read the roster of this host's replicas"))
-        else {
+        let Some(roster) = roster_of(&reply) else {
             return Ok(0);
         };
         let Some(Ok(map)) = reply
@@ -234,4 +233,10 @@ impl Membership {
         }
         Ok(version)
     }
+}
+
+fn roster_of(reply: &EraReply) -> Option<Roster> {
+    serde_json::from_slice(&reply.roster)
+        .inspect_err(|error| tracing::error!(%error, "cannot read the roster of this host's replicas"))
+        .ok()
 }

@@ -18,7 +18,7 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
     let limits = [host.limits_wanted(own), host.limits_in_force(own)];
     let (mut long, mut are_admitted) = (Vec::new(), Vec::new());
     part.refuse(|request| {
-        let Some(rejection) = rejection_of(host, local, &limits, request) else {
+        let Some(rejection) = rejection_of(local, &limits, request) else {
             are_admitted.push(true);
             return None;
         };
@@ -44,7 +44,6 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
 /// Moves and restores bring data that was stored before, so a lowered limit spares them. It spares markers and locators
 /// too, or an entity with a long id could not be pinned or destroyed. A stored key can be put again, however long.
 fn rejection_of(
-    host: &Host,
     local: &LocalShard,
     [limits, in_force]: &[Limits; 2],
     request: &Decoded,
