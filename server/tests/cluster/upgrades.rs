@@ -3,20 +3,16 @@
 //! The test starts at the previous release's cluster version. Its old hosts are this build, held at that version, unless
 //! `PREVIOUS_GODWIT` names a binary of the release, as under `make compat`. It prints which it ran.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::Command;
-use std::time::Duration;
 
 use client::Client;
 use client::entity::Moved;
 use client::proto::JoinRequest;
 use client::proto::admin_client::AdminClient;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use super::compat::query;
-use super::harness::{Cluster, Host, check_all, eventually, godwit, write_all};
+use super::harness::{Cluster, Host, eventually, godwit};
 
 const LATEST: u32 = placement::ClusterVersion::LATEST.0;
 
@@ -30,8 +26,6 @@ enum Build {
 const PREVIOUS_RELEASE: &str = "0.6";
 const PREVIOUS_VERSION: u32 = 9;
 const REGIONS: [&str; 3] = ["a", "b", "c"];
-/// Between the rounds of the load. It is shorter than a restart, so each one meets requests.
-const PAUSE: Duration = Duration::from_millis(50);
 
 fn previous_binary() -> Option<String> {
     let path = std::env::var("PREVIOUS_GODWIT").ok()?;
@@ -67,12 +61,14 @@ fn start(host: &mut Host, build: Build) {
     host.start("");
 }
 
-/// Returns once the load has done a whole round with the new process, and the replicas are equal.
-async fn restart(cluster: &mut Cluster, load: &Load, index: usize, build: Build) {
+/// One round of the load runs while the host stops and is down, and another while it starts. Returns once the replicas
+/// are equal.
+async fn restart(cluster: &mut Cluster, load: &mut Load, index: usize, build: Build) {
     cluster.hosts[index].signal("TERM");
+    load.round().await;
     assert!(cluster.hosts[index].wait_for_end().success());
     start(&mut cluster.hosts[index], build);
-    load.await_round().await;
+    load.round().await;
     eventually("all replicas are equal", || async {
         let (code, out, err) = godwit(&["--connect", &cluster.hosts[index].address, "admin", "scrub"]);
         assert!(!out.contains("corrupt"), "{out}");
@@ -81,50 +77,26 @@ async fn restart(cluster: &mut Cluster, load: &Load, index: usize, build: Build)
     .await;
 }
 
-/// Writes and reads a key in each shard, and counts in entities that it moves. It panics if an operation fails, is lost
-/// or is repeated.
+/// Counts in a key of each shard, and in an entity that it moves.
 struct Load {
-    rounds: watch::Receiver<i64>,
-    task: JoinHandle<BTreeMap<String, String>>,
+    client: Client,
+    rounds: i64,
+    moves: usize,
 }
 
 impl Load {
-    fn start(client: Client) -> Self {
-        let (done, rounds) = watch::channel(0);
-        let task = tokio::spawn(async move {
-            let (keys, mut moves) = (["a", "é"].map(str::to_owned), 0);
-            let mut round = 0;
-            loop {
-                round += 1;
-                let written = write_all(&client, &keys, &round.to_string()).await;
-                check_all(&client, &written).await;
-                let user = client.entity("users", "ann").unwrap();
-                assert_eq!(user.add("visits", 1).await, Ok(round));
-                let region = REGIONS[round as usize % REGIONS.len()];
-                moves += usize::from(user.move_to(region).await == Ok(Moved::Done));
-                if done.send(round).is_err() {
-                    assert!(moves >= 9, "only {moves} moves");
-                    return written;
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-        });
-        Self { rounds, task }
-    }
-
-    async fn await_round(&self) {
-        let mut rounds = self.rounds.clone();
-        let goal = *rounds.borrow() + 2;
-        rounds
-            .wait_for(|done| *done >= goal)
-            .await
-            .expect("the load failed");
-    }
-
-    /// Returns the last acknowledged writes.
-    async fn finish(self) -> BTreeMap<String, String> {
-        drop(self.rounds);
-        self.task.await.unwrap()
+    /// Panics if an operation fails, is lost or is repeated.
+    async fn round(&mut self) {
+        self.rounds += 1;
+        for key in ["a", "é"] {
+            assert_eq!(self.client.add(key, 1).await.unwrap().value, self.rounds);
+            let pair = self.client.get(key).await.unwrap().pair.unwrap();
+            assert_eq!(pair.value, self.rounds.to_string());
+        }
+        let user = self.client.entity("users", "ann").unwrap();
+        assert_eq!(user.add("visits", 1).await, Ok(self.rounds));
+        let region = REGIONS[self.rounds as usize % REGIONS.len()];
+        self.moves += usize::from(user.move_to(region).await == Ok(Moved::Done));
     }
 }
 
@@ -149,25 +121,31 @@ async fn hosts_roll_forward_and_back_with_entities() {
     cluster.init(2).await;
     cluster.wait_until_settled(2).await;
     query(&cluster, "collection create users").await;
-    let load = Load::start(cluster.client().await);
+    let mut load = Load {
+        client: cluster.client().await,
+        rounds: 0,
+        moves: 0,
+    };
+    load.round().await;
 
     for (index, build) in [Build::Current, Build::Current, Build::Held]
         .into_iter()
         .enumerate()
     {
-        restart(&mut cluster, &load, index, build).await;
+        restart(&mut cluster, &mut load, index, build).await;
     }
     assert_version(&cluster, PREVIOUS_VERSION, usize::from(PREVIOUS_VERSION < LATEST)).await;
 
     for build in [Build::Previous, Build::Current] {
         for index in 0..3 {
             assert_formats(&cluster, PREVIOUS_VERSION + 1);
-            restart(&mut cluster, &load, index, build).await;
+            restart(&mut cluster, &mut load, index, build).await;
         }
     }
     assert_version(&cluster, LATEST, 0).await;
     assert_formats(&cluster, LATEST + 1);
-    check_all(&cluster.client().await, &load.finish().await).await;
+    load.round().await;
+    assert!(load.moves >= 9, "only {} moves", load.moves);
     query(&cluster, "collection check users").await;
     assert_older_host_is_refused(&cluster).await;
     // The test harness captures `eprintln!`, but not this. `tests/compat/run` looks for the line.
