@@ -123,6 +123,8 @@ pub struct BalancerConfig {
     pub history_zones: Option<PathBuf>,
     /// Only accesses before this time of `history` count, in milliseconds since the Unix epoch; 0: all do.
     pub history_until_ms: u64,
+    /// Added to each time of `history` that counts. A fast clock needs it, since its times lie beyond any log's.
+    pub history_shift_ms: u64,
     /// Close windows through the admin service instead of by the clock. For replays.
     pub external_windows: bool,
     /// Disk space for past windows' access counts, on each host that can become the controller. 0: none.
@@ -161,6 +163,7 @@ impl Default for BalancerConfig {
             history: None,
             history_zones: None,
             history_until_ms: 0,
+            history_shift_ms: 0,
             external_windows: false,
             archive_bytes_max: 256 * MIB,
             retrain_interval_ms: 86_400_000,

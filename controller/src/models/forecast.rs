@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use ml::{
-    AccessLogError, AccessLogReader, Ewma, Forecaster, GuardedModel, HostAffinityModel, HourOfDay, KeyRanges,
-    LastWindow, MODEL_HESITATION, ModelFileError, RuleForecaster, StaticMajority, TrainedModel,
-    WindowAggregator, WindowError, WindowLength, ZoneFileError, ZoneMap, each_window,
+    AccessLogEntry, AccessLogError, AccessLogReader, Ewma, Forecaster, GuardedModel, HostAffinityModel,
+    HourOfDay, KeyRanges, LastWindow, MODEL_HESITATION, ModelFileError, RuleForecaster, StaticMajority,
+    TrainedModel, WindowAggregator, WindowError, WindowLength, ZoneFileError, ZoneMap, each_window,
 };
 use placement::planner::{Hysteresis, Mode, Objective, PPM, PlanCosts, PlanOptions, SkiRental};
 use placement::{WindowId, Zone};
@@ -163,9 +163,15 @@ pub(crate) fn learn(
             Ok::<_, HistoryError>(entry)
         });
     let early = entries.take_while(|entry| !matches!(entry, Ok(entry) if entry.timestamp_ms >= until_ms));
+    let shifted = early.map(|entry| {
+        entry.map(|entry| AccessLogEntry {
+            timestamp_ms: entry.timestamp_ms.saturating_add(config.history_shift_ms),
+            ..entry
+        })
+    });
     let aggregator = WindowAggregator::new(length.as_ms(), ranges, zones);
     let mut last = None;
-    let learnt = each_window(early, aggregator, |counts| {
+    let learnt = each_window(shifted, aggregator, |counts| {
         if counts.window < open {
             last = Some(counts.window);
             forecaster.observe(&counts);
