@@ -42,8 +42,10 @@ pub struct GeoReport {
     pub days: u32,
     /// Godwit's shards.
     pub shards: u32,
-    /// The replay's rate.
+    /// The replay's constant rate, without a model; otherwise 0.
     pub operations_per_s: u32,
+    /// How many times faster than the wall clock the trace runs, with a model; otherwise 0.
+    pub clock_speed: u32,
     /// The emulated round trips, in words.
     pub network: String,
     /// As `godwit --version` prints it.

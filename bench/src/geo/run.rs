@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context;
-use client::proto::Survive;
+use client::proto::{ReadRule, Survive};
 use controller::config::PolicyName;
 use godwit_demo::demo::{
-    Cluster, Measured, OPERATIONS_PER_S, Prepared, Replayer, Site, Trial, Untrained, Workload,
-    changed_settings,
+    Measured, OPERATIONS_PER_S, Prepared, Replayer, Schedule, Site, Untrained, WarmStart, Workload,
 };
 use godwit_demo::replay::{ReplayPlan, RowKind, Trace};
 use godwit_demo::report::Price;
@@ -20,6 +20,9 @@ use super::etcd::GeoEtcd;
 use super::layout::{Layout, MEMBERS};
 use super::{GeoReport, Goal, Row, StoreName};
 use crate::peer::{Etcd, Godwit, Peer, Route};
+
+/// A day takes three minutes.
+const CLOCK_SPEED: u32 = 480;
 
 /// What to compare.
 #[derive(Clone, Debug)]
@@ -43,6 +46,8 @@ struct Replay<'a> {
     trace: &'a Trace,
     plan: &'a ReplayPlan,
     warm_up_windows: usize,
+    /// `None`: rows come at a constant rate.
+    clock_speed: Option<u32>,
 }
 
 /// Runs the comparison. Failed operations and lost writes are part of the report.
@@ -52,20 +57,28 @@ struct Replay<'a> {
 pub async fn geo(options: &GeoOptions) -> anyhow::Result<GeoReport> {
     let (etcd, begun) = begin(options)?;
     let prepared = Prepared::new(&options.workload)?;
+    let scenario = &prepared.scenario;
+    println!(
+        "{}\n{}",
+        scenario.describe_replay(CLOCK_SPEED),
+        scenario.describe_network()
+    );
     let mut report = GeoReport {
-        trace: prepared.name.clone(),
-        from_ms: prepared.plan.slice.from_ms,
+        trace: scenario.name.clone(),
+        from_ms: scenario.plan.slice.from_ms,
         shards: prepared.shards(),
-        network: prepared.describe_network(),
-        settings: [changed_settings(), options.settings.clone()].concat(),
+        network: scenario.describe_network(),
+        settings: [WarmStart::changed_settings(CLOCK_SPEED), options.settings.clone()].concat(),
+        clock_speed: CLOCK_SPEED,
         ..begun
     };
     let replay = Replay {
-        sites: &prepared.sites,
-        rtt: &prepared.rtt,
-        trace: &prepared.trace,
-        plan: &prepared.plan,
+        sites: &scenario.sites,
+        rtt: &scenario.rtt,
+        trace: &scenario.trace,
+        plan: &scenario.plan,
         warm_up_windows: 0,
+        clock_speed: Some(CLOCK_SPEED),
     };
     for &goal in &options.goals {
         let directory = tempfile::tempdir_in(&options.directory)?;
@@ -101,6 +114,7 @@ pub async fn geo_without_model(
         trace: name.clone(),
         from_ms: plan.slice.from_ms,
         shards: 1,
+        operations_per_s: OPERATIONS_PER_S,
         network: untrained.describe_network(),
         read_rule: placement::ReadRule::from(reads).to_string(),
         writes_percent,
@@ -119,6 +133,7 @@ pub async fn geo_without_model(
         trace,
         plan,
         warm_up_windows: 1,
+        clock_speed: None,
     };
     let program = Godwit::own(1, Route::Stream)?.program;
     for &goal in &options.goals {
@@ -152,7 +167,6 @@ fn begin(options: &GeoOptions) -> anyhow::Result<(Etcd, GeoReport)> {
     std::fs::create_dir_all(&options.directory).with_context(|| options.directory.display().to_string())?;
     let report = GeoReport {
         days: options.workload.days,
-        operations_per_s: OPERATIONS_PER_S,
         godwit_version: Godwit::own(1, Route::Stream)?.version()?,
         etcd_version: etcd.version()?,
         settings: options.settings.clone(),
@@ -176,13 +190,17 @@ async fn run_godwit(
     directory: &Path,
 ) -> anyhow::Result<Row> {
     let program = Godwit::own(prepared.shards(), Route::Stream)?.program;
-    let cluster = Cluster::start(&program, prepared, directory, survive(goal), &options.settings).await?;
-    let trial = Trial::load(&cluster, prepared).await?;
-    let run = trial.run(PolicyName::BurnModel).await?;
+    let (start, policy) = (
+        WarmStart::new(prepared, directory, CLOCK_SPEED)?,
+        PolicyName::BurnModel,
+    );
+    let rules = (survive(goal), ReadRule::Index);
+    let cluster = start.launch(&program, policy, rules, &options.settings).await?;
+    let outcome = start.measure(policy, cluster).await?;
     Ok(Row {
-        lost_writes: trial.replayer().verify().await,
-        errors: trial.replayer().errors(),
-        ..Row::new(StoreName::Godwit, goal, &run.measured, run.price)
+        lost_writes: outcome.lost_writes,
+        errors: outcome.errors,
+        ..Row::new(StoreName::Godwit, goal, &outcome.run.measured, outcome.run.price)
     })
 }
 
@@ -197,8 +215,14 @@ async fn run_etcd(etcd: &Etcd, goal: Goal, replay: &Replay<'_>, directory: &Path
     for window in warm_up {
         replayer.replay(window).await;
     }
+    let schedule = replay
+        .clock_speed
+        .map(|speed| Schedule::starting(replay.plan.slice.from_ms, speed, Duration::ZERO).spread());
     for window in windows {
-        measured.add(&replayer.replay(window).await);
+        measured.add(&match &schedule {
+            Some(schedule) => replayer.replay_at(&schedule.rows(replay.trace, window)).await,
+            None => replayer.replay(window).await,
+        });
         let leader = etcd.leader(&store.cluster).await?;
         anyhow::ensure!(
             leader == 0,

@@ -9,13 +9,8 @@ use placement::Survival;
 
 use crate::demo::{DemoError, Source};
 
-const QUICK_POLICIES: [PolicyName; 4] = [
-    PolicyName::StaticMajority,
-    PolicyName::EwmaHysteresis,
-    PolicyName::HourOfDay,
-    PolicyName::BurnModel,
-];
-const COLD_POLICIES: [PolicyName; 2] = [PolicyName::StaticMajority, PolicyName::BurnModel];
+const POLICIES: [PolicyName; 2] = [PolicyName::StaticMajority, PolicyName::BurnModel];
+const COLD_CLOCK_SPEED: u32 = 480;
 
 /// The failure that the demo's shards stay available through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -94,25 +89,26 @@ impl From<Reads> for ReadRule {
 /// Flags of `godwit demo`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
-    after_help = "Six hosts in three regions of two zones run as processes of this binary, with real files \
-                  and an emulated network. The trace before the measured days trains the model. Those days \
-                  are then replayed under each policy, each from the best fixed placement, and clients \
-                  measure their latency. At the end a host is killed, and every acknowledged write is read \
-                  back.\n\n\
+    after_help = "Each policy gets six hosts in three regions of two zones, which run as processes of this binary, \
+                  with real files and an emulated network. The trace before the measured days trains the model. \
+                  Those days are then replayed on all clusters at once, each from the best fixed placement, and \
+                  clients measure their latency. The demo leaves out as many shards as it must to keep the CPUs \
+                  half idle. At the end a host is killed, and every acknowledged write is read back.\n\n\
                   With --cold nothing is prepared: each policy gets a cluster with one empty shard and default \
                   limits, which splits, trains and moves by itself. The last two days give its figures."
 )]
 pub struct DemoArgs {
-    /// Measure 2 days instead of 7, and four policies
+    /// Measure 1 day instead of 7, on at most 64 of the shards
     #[arg(long)]
     pub quick: bool,
-    /// Start from one shard, with no history and no model, and never pause for moves
+    /// Start from one shard, with no history and no model
     #[arg(long, conflicts_with_all = ["quick", "seed"])]
     pub cold: bool,
-    /// With --cold: how many times faster than the wall clock the trace runs. Lower it on a slow machine
-    #[arg(long, value_name = "N", requires = "cold", default_value_t = 480)]
+    /// How many times faster than the wall clock the trace runs [default: 360 to 900, as the machine affords; with
+    /// --cold 480]
+    #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    pub clock_speed: u32,
+    pub clock_speed: Option<u32>,
     /// With --cold: the length of a window, in minutes of the trace
     #[arg(long, value_name = "MIN", requires = "cold", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=60))]
@@ -135,15 +131,14 @@ pub struct DemoArgs {
     /// How the files are read.
     #[command(flatten)]
     pub input: ml::table::InputArgs,
-    /// Policies to measure, in this order [default: all six; with --quick static-majority, ewma-hysteresis,
-    /// hour-of-day and burn-model; with --cold static-majority and burn-model]
+    /// Policies to measure side by side, each on six hosts [default: static-majority and burn-model]
     #[arg(long, value_name = "POLICY,POLICY", value_delimiter = ',', value_enum)]
     pub policies: Vec<PolicyName>,
-    /// Number of shards; with --cold, the most that the fixed placement has
+    /// Number of shards, before any are left out; with --cold, the most that the fixed placement has
     #[arg(long, value_name = "N", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_024))]
     pub shards: u32,
-    /// Seed of the model's training
+    /// Seed of the model's training, and of the choice of shards
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Directory for the hosts' data [default: a temporary one, removed at the end]
@@ -164,9 +159,7 @@ impl DemoArgs {
     /// The policies to measure, each once, in order.
     pub fn policies(&self) -> Vec<PolicyName> {
         let asked: &[PolicyName] = match self.policies.as_slice() {
-            [] if self.quick => &QUICK_POLICIES,
-            [] if self.cold => &COLD_POLICIES,
-            [] => &PolicyName::ALL,
+            [] => &POLICIES,
             named => named,
         };
         let mut policies = Vec::new();
@@ -187,12 +180,16 @@ impl DemoArgs {
     }
 
     pub(crate) fn window_ms(&self) -> u64 {
-        self.window_min * 60_000
+        60_000 * if self.cold { self.window_min } else { 60 }
+    }
+
+    pub(crate) fn cold_clock_speed(&self) -> u32 {
+        self.clock_speed.unwrap_or(COLD_CLOCK_SPEED)
     }
 
     /// Refuses a clock that hosts would refuse.
     pub(crate) fn check_clock(&self) -> Result<(), DemoError> {
-        let (window_ms, speed) = (self.window_ms(), u64::from(self.clock_speed));
+        let (window_ms, speed) = (self.window_ms(), u64::from(self.cold_clock_speed()));
         match window_ms.is_multiple_of(speed) && window_ms >= 100 * speed {
             true => Ok(()),
             false => Err(DemoError::ClockSpeed { window_ms }),

@@ -23,19 +23,12 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_demo_measures_every_policy() {
+    fn the_demo_measures_the_model_beside_the_fixed_placement() {
         let args = demo(&[]).unwrap();
         assert_eq!((args.quick, args.shards, args.seed), (false, 256, 1));
-        assert_eq!(args.policies(), PolicyName::ALL);
-        assert_eq!(
-            demo(&["--quick"]).unwrap().policies(),
-            [
-                PolicyName::StaticMajority,
-                PolicyName::EwmaHysteresis,
-                PolicyName::HourOfDay,
-                PolicyName::BurnModel
-            ]
-        );
+        let pair = [PolicyName::StaticMajority, PolicyName::BurnModel];
+        assert_eq!(args.policies(), pair);
+        assert_eq!(demo(&["--quick"]).unwrap().policies(), pair);
     }
 
     #[test]

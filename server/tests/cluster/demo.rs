@@ -19,6 +19,14 @@ fn trace() -> String {
     csv
 }
 
+fn assert_verdict_unless_saturated(report: &Value, out: &str) {
+    let is_saturated = report["details"]["saturation"]["prevents_verdict"]
+        .as_bool()
+        .unwrap();
+    let said = ["NO VERDICT", "the best fixed placement: ratio"].map(|text| out.contains(text));
+    assert_eq!(said, [is_saturated, !is_saturated], "{out}");
+}
+
 #[test]
 fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
     crate::cpu::reserve();
@@ -29,7 +37,8 @@ fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
     let files = ["trace", "zones", "report", "svg"].map(|name| format!("--{name}={}", path(name).display()));
     let mut arguments = vec![
         "demo",
-        "--days=1",
+        "--quick",
+        "--clock-speed=18000",
         "--shards=4",
         "--policies=burn-model,static-majority",
     ];
@@ -43,10 +52,11 @@ fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
         ["/ops", "/lost_writes", "/errors"].map(figure),
         [1_152.0, 0.0, 0.0]
     );
-    for table in ["policies", "details/predictions"] {
-        let rtt = |policy| figure(&format!("/{table}/{policy}/rtt_mean_us"));
-        assert!(rtt("burn-model") < 0.7 * rtt("static-majority"), "{out}");
-    }
+    // How soon a move ends depends on the machine, so only the simulated round trips are compared.
+    let rtt = |policy| figure(&format!("/details/predictions/{policy}/rtt_mean_us"));
+    assert!(rtt("burn-model") < 0.7 * rtt("static-majority"), "{out}");
+    let fixed = |name| figure(&format!("/policies/static-majority/{name}"));
+    assert_eq!(["home_moves", "bytes_moved"].map(fixed), [0.0, 0.0], "{out}");
     assert!(figure("/details/prices/burn-model/vote_shifts") > 0.0, "{out}");
     assert!(figure("/details/prices/burn-model/bytes_copied") > 0.0, "{out}");
     assert_eq!(
@@ -57,19 +67,21 @@ fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
     let sent = |policy, purpose| figure(&format!("/details/prices/{policy}/region_bytes/{purpose}"));
     // Each of the 288 writes of 512 bytes has a voter in a second region.
     assert!(sent("static-majority", "replication") > 288.0 * 512.0, "{out}");
-    // The fixed placement runs second, and may still be removing the model's standbys as it begins.
-    assert!(
-        sent("static-majority", "standbys") < sent("burn-model", "standbys") / 10.0,
-        "{out}"
-    );
+    assert_eq!(sent("static-majority", "standbys"), 0.0, "{out}");
     assert!(
         sent("burn-model", "standbys") > 0.0 && sent("burn-model", "moves") > 0.0,
         "{out}"
     );
-    assert!(
-        out.contains("homes_max=") && out.contains("under static-majority"),
-        "{out}"
-    );
+    for line in [
+        "profiler.clock_speed=18000",
+        "The price: ",
+        "killed under load",
+        "none lost",
+    ] {
+        assert!(out.contains(line), "{line}: {out}");
+    }
+    assert!(error.contains("hour 12 of 24, "), "{error}");
+    assert_verdict_unless_saturated(&report, &out);
     assert!(std::fs::read_to_string(path("svg")).unwrap().starts_with("<svg"));
 }
 
@@ -112,10 +124,8 @@ fn a_cold_start_is_compared_with_the_fixed_placement_day_by_day() {
         out.contains("the fixed placement have the read rule local"),
         "{out}"
     );
-    assert!(
-        out.contains("  1  last-window") && out.contains("ms under the best fixed placement"),
-        "{out}"
-    );
+    assert!(out.contains("  1  last-window"), "{out}");
+    assert_verdict_unless_saturated(&report, &out);
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn wrong_files_are_refused_with_their_cause() {
             HOSTS.replace("h3", "h1"),
             "\"h1\" is listed twice",
         ),
-        (&[DEMO], "log", log(), "Use a trace of 6 days"),
+        (&[DEMO], "log", log(), "Use a trace of 4 days"),
         (
             &[&*format!("{TRAIN} --active none")],
             "log",

@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::cluster::voters;
-use super::{Cluster, DemoError, Trial};
+use super::{Cluster, DemoError, Replayer, Scenario, Store};
 use crate::DemoArgs;
 use crate::report::{DemoReport, ReplicaMoves, WritePauses};
 
 /// Home moves measured, and in a quick demo.
 const HOME_MOVES: usize = 12;
-const HOME_MOVES_QUICK: usize = 4;
+const HOME_MOVES_QUICK: usize = 3;
 /// Replica moves measured, and in a quick demo.
 const REPLICA_MOVES: usize = 3;
 const REPLICA_MOVES_QUICK: usize = 1;
@@ -31,36 +31,39 @@ const LATENCY_MAX_US: u64 = 60_000_000;
 /// Runs the segment and adds its figures to the report.
 pub(crate) async fn measure(
     args: &DemoArgs,
-    trial: &Trial<'_>,
+    cluster: &Cluster,
+    scenario: &Scenario,
+    replayer: &Replayer<'_, impl Store>,
     report: &mut DemoReport,
 ) -> Result<(), DemoError> {
-    println!("\nClosing segment");
     let (homes, replicas) = match args.quick {
         true => (HOME_MOVES_QUICK, REPLICA_MOVES_QUICK),
         false => (HOME_MOVES, REPLICA_MOVES),
     };
     // What was planned last may still be under way.
-    trial.cluster.wait_until_idle().await?;
-    report.details.home_move_pauses = Some(home_moves(trial, homes).await?);
-    report.details.replica_moves = Some(replica_moves(trial, replicas).await?);
-    kill_and_return(trial).await
+    cluster.stop_policy().await?;
+    report.details.home_move_pauses = Some(home_moves(cluster, scenario, homes).await?);
+    report.details.replica_moves = Some(replica_moves(cluster, scenario, replicas).await?);
+    report.details.killed_host = Some(kill_and_return(cluster, scenario, replayer).await?);
+    Ok(())
 }
 
-/// Replays on while a host is gone, and after it came back with its data.
-async fn kill_and_return(trial: &Trial<'_>) -> Result<(), DemoError> {
-    let Trial {
-        cluster, prepared, ..
-    } = trial;
+/// Replays on while a host is gone, and after it came back with its data. Returns the host's number.
+async fn kill_and_return(
+    cluster: &Cluster,
+    scenario: &Scenario,
+    replayer: &Replayer<'_, impl Store>,
+) -> Result<usize, DemoError> {
     let victim = cluster.busiest_home().await?;
     println!("  killing host {} with SIGKILL", victim + 1);
     cluster.hosts.kill(victim)?;
-    let mut windows = prepared
+    let mut windows = scenario
         .plan
         .windows
         .iter()
         .filter(|window| !window.rows.is_empty());
     for window in windows.by_ref().take(WINDOWS_WITHOUT) {
-        let measured = trial.replayer().replay(window).await;
+        let measured = replayer.replay(window).await;
         println!(
             "  without it: {} operations, reads p99 {:.0} ms",
             measured.operations(),
@@ -69,14 +72,14 @@ async fn kill_and_return(trial: &Trial<'_>) -> Result<(), DemoError> {
     }
     cluster.hosts.restart(victim)?;
     for window in windows.take(WINDOWS_AFTER) {
-        let measured = trial.replayer().replay(window).await;
+        let measured = replayer.replay(window).await;
         println!(
             "  with it again: {} operations, reads p99 {:.0} ms",
             measured.operations(),
             measured.reads.value_at_quantile(0.99) as f64 / 1000.0
         );
     }
-    trial.cluster.wait_until_idle().await
+    Ok(victim + 1)
 }
 
 /// Writes one key of a shard as fast as answers come, and remembers when each was answered.
@@ -136,10 +139,7 @@ fn migration_of(reply: &MigrationReply) -> Option<u64> {
     Some(reply.migration_id)
 }
 
-async fn home_moves(trial: &Trial<'_>, moves: usize) -> Result<WritePauses, DemoError> {
-    let Trial {
-        cluster, prepared, ..
-    } = trial;
+async fn home_moves(cluster: &Cluster, scenario: &Scenario, moves: usize) -> Result<WritePauses, DemoError> {
     let shards = cluster.shards().await?;
     let mut pauses: Vec<u64> = Vec::new();
     for shard in shards.iter().take(moves) {
@@ -164,7 +164,7 @@ async fn home_moves(trial: &Trial<'_>, moves: usize) -> Result<WritePauses, Demo
         tokio::time::sleep(BEFORE / 2).await;
         let writes = probe.end().await?;
         if state == "Done" {
-            let farthest = Duration::from_micros(u64::from(prepared.rtt.micros_max()));
+            let farthest = Duration::from_micros(u64::from(scenario.rtt.micros_max()));
             pauses.push(pause_after(&writes, begun, farthest));
         }
     }
@@ -207,13 +207,14 @@ fn pause_after(writes: &[(Instant, Instant)], moved: Instant, farthest: Duration
     u64::try_from(longest.saturating_sub(anyway).as_micros()).unwrap_or(u64::MAX)
 }
 
-async fn replica_moves(trial: &Trial<'_>, moves: usize) -> Result<ReplicaMoves, DemoError> {
-    let Trial {
-        cluster, prepared, ..
-    } = trial;
+async fn replica_moves(
+    cluster: &Cluster,
+    scenario: &Scenario,
+    moves: usize,
+) -> Result<ReplicaMoves, DemoError> {
     let shards = cluster.shards().await?;
     let zones = cluster.host_zones().await?;
-    let distance = |from: u64, to: u64| Some(prepared.rtt.micros(zones.get(&from)?, zones.get(&to)?));
+    let distance = |from: u64, to: u64| Some(scenario.rtt.micros(zones.get(&from)?, zones.get(&to)?));
     let mut ratios: Vec<f64> = Vec::new();
     let movable = shards.iter().filter(|shard| shard.replicas.len() < zones.len());
     for shard in movable.rev().take(moves) {

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::proto::{
-    ChangeLimitsRequest, ChangeReadsRequest, ChangeRulesRequest, CloseWindowRequest, InitRequest,
-    MigrationStatus, MigrationsRequest, PlanOutcome, ReadRule, SetBalancerRequest, ShardStatus,
-    ShardsRequest, Survive,
+    ChangeLimitsRequest, ChangeReadsRequest, ChangeRulesRequest, InitRequest, MigrationStatus,
+    MigrationsRequest, ReadRule, SetBalancerRequest, ShardStatus, ShardsRequest, Survive,
 };
 use client::{AdminClient, AdminError, Client, ClientConfig, TcpConnector};
 use controller::config::PolicyName;
@@ -22,12 +21,12 @@ use placement::{WindowId, Zone};
 
 use super::store::Clients;
 use super::usage::Counters;
-use super::{DEADLINE, DemoError, Prepared, REPLICATION_FACTOR, Site, host_settings};
+use super::{DEADLINE, DemoError, REPLICATION_FACTOR, Site, host_settings};
 
 /// Longer than a host takes to learn a policy's history and reach its steady state.
 const ADMIN_DEADLINE: Duration = Duration::from_secs(300);
-/// How long a window's moves may take before the replay continues without them.
-const SETTLE_MS: u32 = 15_000;
+/// Who proposes the moves of a policy.
+const POLICY_ORIGINS: [&str; 2] = ["model", "balance"];
 
 /// Running hosts and their clients. Dropping it kills the hosts.
 pub struct Cluster {
@@ -51,45 +50,8 @@ pub struct Launch<'a> {
 }
 
 impl Cluster {
-    /// Starts the hosts below `directory`, waits until every shard has a home, and sets the survival goal.
-    /// `program` is the command line up to `serve`. `settings` (`field=value`) override those of the replay.
-    pub async fn start(
-        program: &[impl AsRef<OsStr>],
-        prepared: &Prepared,
-        directory: &Path,
-        survive: Survive,
-        settings: &[String],
-    ) -> Result<Self, DemoError> {
-        let mut all =
-            host_settings::with_history(&prepared.trace, &prepared.plan, &prepared.zones, directory)?;
-        let model = directory.join("model");
-        prepared
-            .model
-            .save(&model)
-            .map_err(|e| DemoError::Train(e.to_string()))?;
-        all.push(format!("balancer.model_file={}", model.display()));
-        all.extend_from_slice(settings);
-        let launch = Launch {
-            sites: &prepared.sites,
-            rtt: &prepared.rtt,
-            ranges: &prepared.played.ranges,
-            survive,
-            settings: all,
-        };
-        let cluster = Self::launch(program, launch, directory).await?;
-        let limits = ChangeLimitsRequest {
-            homes_max: Some(host_settings::HOMES_MAX),
-            reason: "a replay compresses time".to_owned(),
-            ..Default::default()
-        };
-        cluster
-            .retry(|| async { accepted(cluster.admin.change_limits(limits.clone()).await?.refused) })
-            .await?;
-        cluster.wait_until_idle().await?;
-        Ok(cluster)
-    }
-
-    /// Starts hosts with default limits, and does what `godwit init --survive` does.
+    /// Starts hosts with default limits, and does what `godwit init --survive` does. `program` is the command line up
+    /// to `serve`.
     pub async fn launch(
         program: &[impl AsRef<OsStr>],
         launch: Launch<'_>,
@@ -233,30 +195,49 @@ impl Cluster {
             .ok_or_else(|| DemoError::Cluster("no host leads a shard".into()))
     }
 
-    /// Starts a policy afresh from the history, and waits until it has placed replicas and homes.
-    pub(super) async fn set_policy(
-        &self,
-        policy: PolicyName,
-        open: WindowId,
-    ) -> Result<PlanOutcome, DemoError> {
-        let request = SetBalancerRequest {
-            policy: policy.as_str().to_owned(),
+    /// Starts a policy afresh from the history before `open`, and waits until it has placed replicas and homes.
+    pub(super) async fn settle(&self, policy: PolicyName, open: WindowId) -> Result<(), DemoError> {
+        self.set_balancer(SetBalancerRequest {
+            policy: policy.to_string(),
             window: open.0,
             replicas: true,
-        };
-        let reply = self.retry(|| self.admin.set_balancer(request.clone())).await?;
-        self.wait_until_idle().await?;
-        Ok(reply.outcome.unwrap_or_default())
+        })
+        .await
     }
 
-    /// Ends a window and waits for the next one's moves.
-    pub(super) async fn close_window(&self, window: WindowId) -> Result<PlanOutcome, DemoError> {
-        let request = CloseWindowRequest {
-            window: window.0,
-            settle_ms: SETTLE_MS,
-        };
-        let reply = self.retry(|| self.admin.close_window(request)).await?;
-        Ok(reply.outcome.unwrap_or_default())
+    /// Ends the policy, and waits for its last moves.
+    pub(super) async fn stop_policy(&self) -> Result<(), DemoError> {
+        self.set_balancer(SetBalancerRequest::default()).await?;
+        self.wait_until_idle().await
+    }
+
+    /// Has the cluster refuse the moves of its policy.
+    pub(super) async fn pause_moves(&self) -> Result<(), DemoError> {
+        self.change_limits(ChangeLimitsRequest {
+            pause: POLICY_ORIGINS.map(str::to_owned).into(),
+            ..Default::default()
+        })
+        .await
+    }
+
+    pub(super) async fn resume_moves(&self) -> Result<(), DemoError> {
+        self.change_limits(ChangeLimitsRequest {
+            resume: POLICY_ORIGINS.map(str::to_owned).into(),
+            ..Default::default()
+        })
+        .await
+    }
+
+    async fn change_limits(&self, mut request: ChangeLimitsRequest) -> Result<(), DemoError> {
+        "the start of a replay".clone_into(&mut request.reason);
+        self.retry(|| async { accepted(self.admin.change_limits(request.clone()).await?.refused) })
+            .await
+    }
+
+    async fn set_balancer(&self, request: SetBalancerRequest) -> Result<(), DemoError> {
+        self.retry(|| self.admin.set_balancer(request.clone()))
+            .await
+            .map(drop)
     }
 
     pub(super) async fn retry<T, F: Future<Output = Result<T, AdminError>>>(

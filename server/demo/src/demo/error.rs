@@ -41,7 +41,7 @@ pub enum DemoError {
     /// The folder for the hosts' data is not empty.
     #[error("{} has the data of an earlier demo: name another folder, or remove it", .0.display())]
     UsedFolder(PathBuf),
-    /// The cold replay's clock does not fit its window.
+    /// The replay's clock does not fit its window.
     #[error("--clock-speed must divide the window of {window_ms} ms, and leave 100 ms or more of it")]
     ClockSpeed {
         /// The window's length in workload time.
@@ -69,6 +69,9 @@ pub enum DemoError {
     /// The zone file has fewer places than a cluster has regions.
     #[error("the zone file has {0} zones; at least {REGIONS} are needed, one for each region")]
     TooFewPlaces(usize),
+    /// The benchmark of the machine cannot run.
+    #[error("cannot measure this machine: {0}")]
+    Capacity(std::io::Error),
     /// No signal handler can be installed.
     #[error("cannot handle signals: {0}")]
     Signals(std::io::Error),

@@ -32,10 +32,10 @@ pub(crate) async fn predict(
     cluster: &Cluster,
     prepared: &Prepared,
 ) -> Result<Catalogue<Prediction>, DemoError> {
-    let sites: Vec<Site> = prepared.sites.iter().map(site).collect();
+    let sites: Vec<Site> = prepared.scenario.sites.iter().map(site).collect();
     let mut settings = Settings {
         sites: &sites,
-        rtt: &prepared.rtt,
+        rtt: &prepared.scenario.rtt,
         rules: Rules {
             replication_factor: REPLICATION_FACTOR,
             ..Rules::default()
@@ -83,7 +83,12 @@ fn site(site: &super::Site) -> Site {
 
 /// The policy as the controller begins it, with the demo's model.
 fn player(policy: PolicyName, prepared: &Prepared) -> Result<Player, DemoError> {
-    let zones: Vec<Zone> = prepared.sites.iter().map(|site| site.zone.clone()).collect();
+    let zones: Vec<Zone> = prepared
+        .scenario
+        .sites
+        .iter()
+        .map(|site| site.zone.clone())
+        .collect();
     let forecaster = forecaster(
         policy,
         &BalancerConfig::default(),

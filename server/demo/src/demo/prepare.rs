@@ -10,13 +10,14 @@ use ml::{
     RuleForecaster, StaticHash, StaticMajority, TrainConfig, TrainedModel, Voters, WindowAggregator,
     WindowCounts, WindowLength, ZoneMap, each_window, partition, replay, replay_oracle, train,
 };
-use placement::planner::RttMatrix;
 use placement::{ShardId, WindowId};
 
-use super::scenario::{Scenario, describe_network};
-use super::{DemoError, HOUR_MS, REPLICATION_FACTOR, Site, Source};
+use super::{DemoError, HOUR_MS, REPLICATION_FACTOR, Scenario, Source};
 use crate::replay::{ReplayPlan, Trace};
 use crate::report::HeadRoom;
+
+/// Training, the simulator and each start of a policy take time in proportion to the history.
+const LEARNED_DAYS_MAX: u64 = 28;
 
 /// What to replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,57 +35,40 @@ pub struct Workload {
 /// Everything that is known before a host runs. Regions, key ranges and model depend on the training part
 /// alone.
 pub struct Prepared {
-    /// The trace's name.
-    pub name: String,
-    /// The accesses, each from the zone of one of the sites.
-    pub trace: Trace,
-    /// Which of them train, and which are replayed.
-    pub plan: ReplayPlan,
-    /// Where hosts stand.
-    pub sites: Vec<Site>,
-    /// Round trips between the sites.
-    pub rtt: RttMatrix,
-    pub(super) zones: ZoneMap,
+    /// The trace, and where hosts and clients stand.
+    pub scenario: Scenario,
     /// The training part and the measured days, as the simulator plays them.
     pub(super) played: Played,
     pub(super) model: TrainedModel,
 }
 
+impl Workload {
+    /// Reads the trace, and chooses regions and key ranges.
+    pub(super) fn read(&self) -> Result<(Scenario, KeyRanges), DemoError> {
+        let scenario = Scenario::read(&self.source, |trace| {
+            ReplayPlan::typical(trace, self.days, HOUR_MS)
+        })?;
+        let ranges = partition::affinity_aware(&scenario.training_loads(), self.shards as usize);
+        Ok((scenario, ranges))
+    }
+}
+
 impl Prepared {
     /// Reads the trace, chooses regions and key ranges, and trains the model. Prints its progress.
     pub fn new(workload: &Workload) -> Result<Self, DemoError> {
-        let scenario = Scenario::read(&workload.source, |trace| {
-            ReplayPlan::typical(trace, workload.days, HOUR_MS)
-        })?;
-        let ranges = partition::affinity_aware(&scenario.training_loads(), workload.shards as usize);
-        let Scenario {
-            name,
-            trace,
-            plan,
-            sites,
-            rtt,
-            zones,
-        } = scenario;
-        println!(
-            "{name}: {} accesses train, and the {} of the next {} days are replayed",
-            plan.training.len(),
-            plan.rows(),
-            workload.days
-        );
-        let played = count(&trace, &plan, &zones, ranges)?;
-        let model = fit(&played.windows[..played.from], &zones, workload.seed)?;
-        let prepared = Self {
-            name,
-            trace,
-            plan,
-            sites,
-            rtt,
-            zones,
+        let (scenario, ranges) = workload.read()?;
+        Self::train(scenario, ranges, workload.seed)
+    }
+
+    pub(super) fn train(mut scenario: Scenario, ranges: KeyRanges, seed: u64) -> Result<Self, DemoError> {
+        scenario.limit_history(LEARNED_DAYS_MAX);
+        let played = count(&scenario.trace, &scenario.plan, &scenario.zones, ranges)?;
+        let model = fit(&played.windows[..played.from], &scenario.zones, seed)?;
+        Ok(Self {
+            scenario,
             played,
             model,
-        };
-        println!("{}", prepared.describe_network());
-        Ok(prepared)
+        })
     }
 
     /// Key ranges. A trace with few keys has fewer than were asked for.
@@ -92,14 +76,9 @@ impl Prepared {
         self.played.ranges.splits().len() as u32 + 1
     }
 
-    /// The shortest round trip between each two regions and within each, for people.
-    pub fn describe_network(&self) -> String {
-        describe_network(&self.sites, &self.rtt)
-    }
-
     /// The first window of the slice.
     pub(super) fn open_window(&self) -> WindowId {
-        WindowId(self.plan.slice.from_ms / HOUR_MS)
+        WindowId(self.scenario.plan.slice.from_ms / HOUR_MS)
     }
 
     /// What each forecast could gain if moves were free.
@@ -107,7 +86,7 @@ impl Prepared {
         head_room(
             &self.played.windows,
             self.played.from,
-            &self.zones,
+            &self.scenario.zones,
             &self.model,
             self.open_window(),
         )

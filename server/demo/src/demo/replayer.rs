@@ -1,9 +1,7 @@
 //! Replays a trace's rows against a [`Store`], each from its zone, and checks what the store keeps.
 //!
-//! The load is an open loop at a constant rate, in the trace's order. Scaling the trace's own times instead
-//! would turn a busy hour into a burst, and measure the queue for this machine's CPUs. Rows that write the
-//! same key run one after another, so that what the key must hold is known exactly. A cold replay cannot
-//! wait, and brings its own schedule.
+//! The load is an open loop: each row is due by a [`Schedule`](super::Schedule), or else at a constant rate, in the
+//! trace's order. At the constant rate, rows that write the same key run one after another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -20,7 +18,7 @@ use super::ledger::Ledger;
 use super::{Access, DemoError, Measured, Store};
 use crate::replay::{PlannedWindow, ReplayPlan, Row, RowKind, Stamp, Trace};
 
-/// The replay's rate. Six hosts and their clients serve it with two cores mostly idle.
+/// The constant rate. Six hosts and their clients serve it with two cores mostly idle.
 pub const OPERATIONS_PER_S: u32 = 300;
 /// How long an operation may take, retries included.
 pub const DEADLINE: Duration = Duration::from_secs(20);
@@ -52,9 +50,9 @@ impl<'a, S: Store> Replayer<'a, S> {
         }
     }
 
-    /// Writes each record once, and returns how many there are. Clients take neighboring keys in turn, so
-    /// that the first policy does not pay for connections and sessions that the others find open.
-    pub async fn load(&self, plan: &ReplayPlan) -> Result<usize, DemoError> {
+    /// Writes each record once, and returns a row of each. Clients take neighboring keys in turn, so that no
+    /// measured operation pays for a connection or a session.
+    pub async fn load(&self, plan: &ReplayPlan) -> Result<Vec<&'a Row>, DemoError> {
         let replayed = plan.windows.iter().flat_map(|window| self.rows(window));
         let zones: BTreeSet<&Zone> = replayed.clone().map(|row| self.trace.zone(row)).collect();
         let mut records: BTreeMap<&str, &Row> = replayed.map(|row| (self.trace.key(row), row)).collect();
@@ -83,7 +81,7 @@ impl<'a, S: Store> Replayer<'a, S> {
             .map(Ok)
             .try_for_each_concurrent(CONCURRENCY, write)
             .await?;
-        Ok(writes.len())
+        Ok(writes.into_iter().map(|(row, _)| row).collect())
     }
 
     /// Replays a window. Failed operations are printed, and counted in [`Replayer::errors`].
@@ -96,7 +94,7 @@ impl<'a, S: Store> Replayer<'a, S> {
     }
 
     /// Replays each row when it is due, whether or not earlier ones have ended.
-    pub(super) async fn replay_at(&self, rows: &[(Instant, Row)]) -> Measured {
+    pub async fn replay_at(&self, rows: &[(Instant, Row)]) -> Measured {
         let measured = Mutex::default();
         stream::iter(rows)
             .for_each_concurrent(None, |(due, row)| {
@@ -180,10 +178,11 @@ impl<'a, S: Store> Replayer<'a, S> {
     }
 
     async fn is_intact(&self, key: usize) -> bool {
-        // Any row supplies a client; there are at least as many rows as keys.
+        // Any row supplies a client.
+        let rows = self.trace.rows();
         let access = Access {
             key: &self.trace.keys()[key],
-            ..self.access(&self.trace.rows()[key])
+            ..self.access(&rows[key % rows.len()])
         };
         let read = self.count_failure(access, self.store.get(access).await);
         read.is_some_and(|value| lock(&self.ledger).admits(key, value.as_deref().and_then(Stamp::of)))

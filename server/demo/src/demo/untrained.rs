@@ -10,7 +10,8 @@ use ml::KeyRanges;
 use placement::planner::RttMatrix;
 
 use super::cluster::Launch;
-use super::cold::MigrationCount;
+use super::contender::Seen;
+use super::results::Hour;
 use super::scenario::{Scenario, describe_network};
 use super::{Cluster, DemoError, HOUR_MS, PolicyRun, Replayer, Site, Source, Store};
 use crate::replay::{PlannedWindow, ReplayPlan, Trace};
@@ -65,7 +66,7 @@ impl Untrained {
         describe_network(&self.sites, &self.rtt)
     }
 
-    /// Starts hosts as [`Cluster::start`] does, but with only these rules and settings.
+    /// Starts hosts with only these rules and settings.
     pub async fn start(
         &self,
         program: &[impl AsRef<OsStr>],
@@ -94,18 +95,22 @@ impl Untrained {
     ) -> Result<(PolicyRun, Replayer<'a, impl Store>), DemoError> {
         let (replayer, mut migrations) = (
             Replayer::new(&cluster.clients, &self.trace, &self.rtt),
-            MigrationCount::default(),
+            Seen::default(),
         );
         migrations.count(&cluster.migrations().await?, &[]);
         migrations.note_records(&self.trace, &self.trace.rows()[..self.plan.rows()]);
         replayer.load(&self.plan).await?;
         replayer.replay(&self.plan.windows[0]).await;
         let measured = replayer.replay(&self.plan.windows[1]).await;
-        let (shards, mut run) = (cluster.shards().await?, PolicyRun::default());
-        let ended = migrations.count(&cluster.migrations().await?, &shards);
-        run.add_window(self.plan.slice.from_ms, &measured, &ended);
-        let replicas: usize = shards.iter().map(|shard| shard.replicas.len()).sum();
-        run.price.replicas_per_shard = replicas as f64 / shards.len() as f64;
+        let shards = cluster.shards().await?;
+        let run = PolicyRun::of(&[Hour {
+            starts_at_ms: self.plan.slice.from_ms,
+            measured,
+            ended: migrations.count(&cluster.migrations().await?, &shards),
+            shards: shards.len() as u32,
+            replicas: shards.iter().map(|shard| shard.replicas.len()).sum(),
+            ..Hour::default()
+        }]);
         for shard in shards.iter().filter(|shard| !shard.holders_reason.is_empty()) {
             println!("  shard {}: {}", shard.shard_id, shard.holders_reason);
         }

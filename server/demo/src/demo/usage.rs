@@ -48,6 +48,11 @@ impl Counters {
         }
     }
 
+    /// Takes over all of `now` but its traffic.
+    pub(super) fn restart_timing(&mut self, now: Self) {
+        (self.stall_us, self.cpu, self.machine) = (now.stall_us, now.cpu, now.machine);
+    }
+
     pub(super) fn since(&self, earlier: &Self) -> Usage {
         let hosts = self.stall_us.iter().zip(&earlier.stall_us);
         let stalls = hosts.map(|(now, then)| now.saturating_sub(*then));

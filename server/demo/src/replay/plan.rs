@@ -149,7 +149,7 @@ impl ReplayPlan {
     }
 
     /// The caller has checked that the slice's ends are multiples of the window's length.
-    fn of_slice(rows: &[Row], slice: Slice, window_ms: u64) -> Self {
+    pub(crate) fn of_slice(rows: &[Row], slice: Slice, window_ms: u64) -> Self {
         let before = |at_ms: u64| rows.partition_point(|row| row.at_ms < at_ms);
         let window = |starts_at_ms: u64| PlannedWindow {
             window: WindowId(starts_at_ms / window_ms),

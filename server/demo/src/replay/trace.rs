@@ -182,6 +182,12 @@ impl Trace {
         }
     }
 
+    /// Drops the rows of all other keys. The keys keep their numbers.
+    pub(crate) fn retain_keys(&mut self, keeps: impl Fn(&str) -> bool) {
+        let kept = Vec::from_iter(self.keys.names.iter().map(|key| keeps(key)));
+        self.rows.retain(|row| kept[row.key_number()]);
+    }
+
     pub(crate) fn cap_values(&mut self, bytes_max: u32) {
         for row in &mut self.rows {
             row.bytes = row.bytes.min(bytes_max);

@@ -7,7 +7,7 @@
 use controller::config::PolicyName;
 use serde::{Deserialize, Serialize};
 
-use super::{ColdStart, RegionBytes};
+use super::{ColdStart, RegionBytes, Saturation};
 
 /// Everything the demo measured.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ pub struct Price {
     pub bytes_copied: u64,
     /// Voters and standbys of a shard, averaged over shards and windows. Each receives every write.
     pub replicas_per_shard: f64,
-    /// Planned migrations that were refused, aborted or late.
+    /// Migrations that were aborted.
     pub not_done: u64,
     /// What the hosts sent between regions.
     #[serde(default)]
@@ -95,6 +95,12 @@ pub struct Details {
     pub home_move_pauses: Option<WritePauses>,
     /// What replica moves did to the latency of their shard.
     pub replica_moves: Option<ReplicaMoves>,
+    /// The host that the closing segment killed, counted from 1.
+    #[serde(default)]
+    pub killed_host: Option<usize>,
+    /// The hours that were short of CPU.
+    #[serde(default)]
+    pub saturation: Saturation,
     /// What a reader must know to judge the figures.
     pub notes: Vec<String>,
     /// The days of a cold start. Results and prices are then those of the last two days.
@@ -113,6 +119,9 @@ pub struct Settings {
     pub window_ms: u64,
     /// Key ranges.
     pub shards: u32,
+    /// Further key ranges, whose accesses were not replayed.
+    #[serde(default)]
+    pub shards_left_out: u32,
     /// Host processes.
     pub hosts: u32,
     /// Replicas of each shard.
@@ -186,6 +195,9 @@ pub struct WindowPoint {
     /// How busy the CPUs were on which the demo may run, with any process.
     #[serde(default)]
     pub machine_busy_percent: u64,
+    /// The mean wait for a CPU, which decides whether the hour was saturated.
+    #[serde(default)]
+    pub cpu_wait_us: u64,
 }
 
 /// How long home moves held up the writes of their shard, beyond the emulated round trip.
@@ -226,6 +238,11 @@ impl<T> Catalogue<T> {
         self.iter()
             .find(|(known, _)| *known == policy)
             .map(|(_, value)| value)
+    }
+
+    /// All values, in order.
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut().map(|(_, value)| value)
     }
 
     /// All, in order.
@@ -346,11 +363,14 @@ pub(super) mod tests {
             policies: ranked().map(|(policy, rank)| (policy, result(rank))).collect(),
             details: Details {
                 cold: None,
+                killed_host: None,
+                saturation: Saturation::default(),
                 settings: Settings {
                     trace: "flights-nyc13".into(),
                     days: 2,
                     window_ms: 3_600_000,
                     shards: 128,
+                    shards_left_out: 0,
                     hosts: 6,
                     replication_factor: 3,
                     seed: 1,

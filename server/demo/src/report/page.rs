@@ -30,7 +30,15 @@ pub fn render_page(report: &DemoReport) -> String {
         ),
         section(
             "What came out",
-            &(list(&[report.headline(), report.stalls(), report.findings()].concat()) + &policies(report)),
+            &(list(
+                &[
+                    report.headline(),
+                    Vec::from_iter(report.omissions()),
+                    report.stalls(),
+                    report.findings(),
+                ]
+                .concat(),
+            ) + &policies(report)),
         ),
         section("The price", &prices(report)),
         section("Policies", &summary_bars(report)),

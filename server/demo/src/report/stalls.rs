@@ -1,23 +1,17 @@
-//! Disk stalls and saturated CPUs that distort a result. A policy runs for seconds, so one slow sync can outweigh its
-//! whole gain.
+//! Disk stalls that distort a result. An hour lasts for seconds, so one slow sync can outweigh a policy's whole gain.
 
 use super::table::millis;
 use super::{DemoReport, SCORED_HOURS, WindowPoint};
 
-/// A cause is named if its hours raise the mean latency by this factor.
+/// Stalls are named if their hours raise the mean latency by this factor.
 const DISTORTION_MIN: f64 = 1.02;
-/// Above this, requests wait for a CPU most of the time.
-const SATURATED_PERCENT: u64 = 80;
 
 impl DemoReport {
-    /// A warning for each policy whose result the disk or a lack of CPU has distorted.
+    /// A warning for each policy whose result the disk has distorted.
     pub(crate) fn stalls(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (policy, hours) in self.details.windows.iter() {
-            let hours = match self.details.cold {
-                Some(_) => &hours[hours.len().saturating_sub(SCORED_HOURS)..],
-                None => hours,
-            };
+            let hours = self.scored(hours);
             warnings.extend(distortion(hours, |hour| hour.disk_stall_us > 0).map(|effect| {
                 format!(
                     "DISK STALL under {policy}: slow WAL syncs took {} ms in {effect}. \
@@ -25,14 +19,16 @@ impl DemoReport {
                     hours.iter().map(|hour| hour.disk_stall_us).sum::<u64>() / 1_000,
                 )
             }));
-            let is_saturated = |hour: &WindowPoint| hour.machine_busy_percent > SATURATED_PERCENT;
-            warnings.extend(distortion(hours, is_saturated).map(|effect| {
-                format!(
-                    "SATURATED under {policy}: the CPUs were over {SATURATED_PERCENT} % busy in {effect}."
-                )
-            }));
         }
         warnings
+    }
+
+    /// The hours that give a policy's result and price.
+    pub(super) fn scored<'a>(&self, hours: &'a [WindowPoint]) -> &'a [WindowPoint] {
+        match self.details.cold {
+            Some(_) => &hours[hours.len().saturating_sub(SCORED_HOURS)..],
+            None => hours,
+        }
     }
 }
 
@@ -81,19 +77,6 @@ mod tests {
         let mut report = DemoReport::default();
         report.details.windows.insert(PolicyName::BurnModel, hours);
         report
-    }
-
-    #[test]
-    fn saturated_hours_are_named_with_their_cost() {
-        let mut report = report(110_000, 0, 49);
-        let mut hours = report.details.windows.get(PolicyName::BurnModel).unwrap().clone();
-        hours[0].machine_busy_percent = 95;
-        report.details.windows.insert(PolicyName::BurnModel, hours);
-        let warning = report.stalls().concat();
-        assert!(
-            warning.starts_with("SATURATED under burn-model") && warning.contains("1 of 50"),
-            "{warning}"
-        );
     }
 
     #[test]

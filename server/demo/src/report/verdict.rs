@@ -65,6 +65,9 @@ impl DemoReport {
                 None => return Vec::new(),
             },
         };
+        if let Some(refusal) = self.details.saturation.refusal() {
+            lines = vec![refusal];
+        }
         let is_partial = self.details.cold.is_some() && self.details.settings.days > 2;
         let span = if is_partial { " in the last two days" } else { "" };
         let price = self.details.prices.get(PolicyName::BurnModel).map(|price| {
@@ -92,7 +95,7 @@ impl DemoReport {
         if let Some(verdict) = Verdict::of(self) {
             findings.push(locality(&verdict));
             findings.push(nearness(&verdict));
-            findings.push(latency(&verdict));
+            findings.extend((!self.details.saturation.prevents_verdict).then(|| latency(&verdict)));
             findings.extend(self.optimum().map(|optimum| distance(&verdict.model, optimum)));
         }
         findings.extend(self.surprise());
@@ -120,10 +123,14 @@ impl DemoReport {
 fn comparison(Verdict { model, fastest, .. }: &Verdict) -> String {
     let (ours, theirs) = (model.latency_mean_us, fastest.1.latency_mean_us);
     format!(
-        "Mean latency: {} ms under the model, {} ms under {}, the best other policy: ratio {:.2}{}.",
+        "Mean latency: {} ms under the model, {} ms under {}, the best {}: ratio {:.2}{}.",
         millis(ours),
         millis(theirs),
         fastest.0,
+        match fastest.0 {
+            PolicyName::StaticMajority => "fixed placement",
+            _ => "other policy",
+        },
         ours / theirs,
         if ours < theirs { "" } else { ", NOT faster" }
     )

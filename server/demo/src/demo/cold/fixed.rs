@@ -1,6 +1,6 @@
 //! The shards of the best fixed placement.
 //!
-//! They are the prepared demo's ranges, except that neighbors with the same best home are joined. That changes
+//! They are the warm start's ranges, except that neighbors with the same best home are joined. That changes
 //! no round trip, and spares the rival the cost of shards that it does not need.
 
 use std::collections::BTreeMap;

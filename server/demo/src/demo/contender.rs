@@ -1,4 +1,4 @@
-//! One policy's cluster in a cold replay: what its clients measure, and what it does by itself.
+//! One policy's cluster in a replay: what its clients measure, and what it does by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +7,17 @@ use controller::config::PolicyName;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use crate::demo::scenario::Scenario;
-use crate::demo::store::Clients;
-use crate::demo::usage::{Counters, Usage};
-use crate::demo::{Cluster, DemoError, Measured, PolicyRun, Replayer};
+use super::results::Hour;
+use super::store::Clients;
+use super::usage::{Counters, Usage};
+use super::{Cluster, DemoError, Replayer, Scenario};
 use crate::replay::{Row, RowKind, Trace};
-use crate::report::Day;
 
 /// A cluster and its clients.
 pub(super) struct Contender<'a> {
     pub(super) policy: PolicyName,
     pub(super) replayer: Replayer<'a, Clients>,
-    cluster: &'a Cluster,
+    pub(super) cluster: &'a Cluster,
     trace: &'a Trace,
     seen: Mutex<Seen<'a>>,
     /// At the end of the last hour.
@@ -26,23 +25,11 @@ pub(super) struct Contender<'a> {
 }
 
 #[derive(Default)]
-pub(in crate::demo) struct Seen<'a> {
+pub(super) struct Seen<'a> {
     /// Migrations that have ended and are counted.
     migrations: BTreeSet<u64>,
     /// The size of each record that was written.
     records: BTreeMap<&'a [u8], u64>,
-}
-
-/// An hour of the trace, and the cluster at its end.
-#[derive(Default)]
-pub(super) struct Hour {
-    pub(super) starts_at_ms: u64,
-    /// Whether a trained model made the forecasts.
-    pub(super) has_model: bool,
-    measured: Measured,
-    ended: PlanOutcome,
-    shards: u32,
-    replicas: usize,
 }
 
 impl<'a> Contender<'a> {
@@ -64,6 +51,26 @@ impl<'a> Contender<'a> {
         Ok(contender)
     }
 
+    /// Like [`Self::new`], and writes each record once.
+    pub(super) async fn loaded(
+        policy: PolicyName,
+        cluster: &'a Cluster,
+        scenario: &'a Scenario,
+    ) -> Result<Self, DemoError> {
+        let contender = Self::new(policy, cluster, scenario).await?;
+        let records = contender.replayer.load(&scenario.plan).await?;
+        contender.seen.lock().await.note_records(&scenario.trace, records);
+        contender.new_usage().await?;
+        Ok(contender)
+    }
+
+    /// Starts the count of CPU time, and of the disk's stalls, anew. Moves and their bytes stay in the price.
+    pub(super) async fn restart_timing(&self) -> Result<(), DemoError> {
+        let now = self.cluster.counters().await?;
+        self.counters.lock().await.restart_timing(now);
+        Ok(())
+    }
+
     /// Replays the rows of an hour that lasts until `end`.
     pub(super) async fn play(
         &self,
@@ -76,6 +83,8 @@ impl<'a> Contender<'a> {
         measured.usage = self.new_usage().await?;
         Ok(Hour {
             starts_at_ms,
+            rows: rows.len(),
+            latency_sum_us: measured.latency_mean_us() * measured.operations() as f64,
             measured,
             ..self.observe(&rows).await?
         })
@@ -106,11 +115,7 @@ impl<'a> Contender<'a> {
 }
 
 impl<'a> Seen<'a> {
-    pub(in crate::demo) fn note_records<'r>(
-        &mut self,
-        trace: &'a Trace,
-        rows: impl IntoIterator<Item = &'r Row>,
-    ) {
+    pub(super) fn note_records<'r>(&mut self, trace: &'a Trace, rows: impl IntoIterator<Item = &'r Row>) {
         for row in rows {
             let key = trace.key(row).as_bytes();
             self.records.insert(key, key.len() as u64 + u64::from(row.bytes));
@@ -118,11 +123,7 @@ impl<'a> Seen<'a> {
     }
 
     /// The migrations that have ended since the last call.
-    pub(in crate::demo) fn count(
-        &mut self,
-        migrations: &[MigrationStatus],
-        shards: &[ShardStatus],
-    ) -> PlanOutcome {
+    pub(super) fn count(&mut self, migrations: &[MigrationStatus], shards: &[ShardStatus]) -> PlanOutcome {
         let mut ended = PlanOutcome::default();
         for migration in migrations {
             if migration.ended_ms == 0 || !self.migrations.insert(migration.migration_id) {
@@ -152,28 +153,5 @@ impl<'a> Seen<'a> {
         let from_start = self.records.range(&shard.start[..]..);
         let inside = from_start.take_while(|(key, _)| shard.end.is_empty() || **key < &shard.end[..]);
         inside.map(|(_, bytes)| bytes).sum()
-    }
-}
-
-/// Consecutive hours as one run.
-pub(super) fn total(hours: &[Hour]) -> PolicyRun {
-    let mut run = PolicyRun::default();
-    for hour in hours {
-        run.add_window(hour.starts_at_ms, &hour.measured, &hour.ended);
-        run.price.replicas_per_shard += hour.replicas as f64 / f64::from(hour.shards.max(1));
-    }
-    run.price.region_bytes = run.measured.usage.region_bytes;
-    run.price.replicas_per_shard /= hours.len().max(1) as f64;
-    run
-}
-
-/// The figures of a day's hours.
-pub(super) fn day(hours: &[Hour]) -> Day {
-    let run = total(hours);
-    Day {
-        result: run.result(),
-        price: run.price,
-        cpu_s: run.measured.usage.cpu.as_secs_f64(),
-        shards: hours.last().map_or(0, |hour| hour.shards),
     }
 }
