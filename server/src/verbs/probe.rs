@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::listing::SilentHost;
 use super::{VerbError, connect, stale};
-use crate::cli::{Cli, Command, ConnectArgs};
+use crate::cli::{AdminVerb, Cli, Command, ConnectArgs};
 use crate::output::notice;
 
 /// A host answers a status call from memory; one that is silent for this long hangs.
@@ -177,6 +177,8 @@ pub(super) async fn lacks_shards(connect: &ConnectArgs) -> bool {
 pub(crate) async fn host_ids(cli: &Cli, addresses: Vec<String>) -> Result<Vec<(String, u64)>, VerbError> {
     // An address may have passed to another host.
     let stale_answers = match &cli.command {
+        // It says no for any id while answers are stale.
+        Command::Admin(args) if matches!(args.verb, AdminVerb::CanStop(_)) => StaleAnswers::Accept,
         Command::Admin(args) => stale::answers_of(&args.verb),
         _ => StaleAnswers::Refuse,
     };

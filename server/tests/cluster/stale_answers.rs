@@ -152,6 +152,24 @@ async fn a_keyspace_is_not_found_by_a_stale_answer() {
 }
 
 #[tokio::test]
+async fn without_a_quorum_can_stop_says_no_for_an_address_too() {
+    let known = HostStatus {
+        address: "127.0.0.1:1".into(),
+        ..host_4("open")
+    };
+    let host = ScriptedHost::start([
+        ("Status", stale(())),
+        ("Hosts", stale(HostsReply { hosts: vec![known] })),
+        ("Shards", stale(ShardsReply::default())),
+        ("Migrations", stale(MigrationsReply::default())),
+    ])
+    .await;
+    let (_, stop, errors) = host.run("admin can-stop 127.0.0.1:1 --json").await;
+    let stop: Value = serde_json::from_str(&stop).expect(&errors);
+    assert_eq!(stop["can_stop"], false, "{stop}");
+}
+
+#[tokio::test]
 async fn without_a_quorum_commands_display_but_give_no_verdict() {
     let hosts = HostsReply {
         hosts: vec![host_4("open")],

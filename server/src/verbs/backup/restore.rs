@@ -25,7 +25,7 @@ use super::provisional::{self, is_provisional};
 use super::settings::{self, Cluster};
 use crate::cli::{BackupRestoreArgs, ConnectArgs};
 use crate::verbs::VerbError;
-use crate::verbs::connect::{client_of, responsive_operator};
+use crate::verbs::connect::{client_of, operator_for_display, responsive_operator};
 use crate::verbs::keyspace::names::{self, Reuse};
 use crate::verbs::keyspace::{self, backup as keyspaces};
 use crate::verbs::text::counted;
@@ -54,7 +54,7 @@ pub(super) fn is_part(args: &BackupRestoreArgs) -> bool {
 /// Refuses a dry run on closed keys, whose reads would be retried until their deadline.
 pub(super) async fn refuse_closed(connect: &ConnectArgs, part: &Part) -> Result<(), VerbError> {
     // This only shortens a failure, so a dry run goes on without the answer.
-    let unfinished = responsive_operator(connect)
+    let unfinished = operator_for_display(connect)
         .await?
         .restores()
         .await
