@@ -80,7 +80,7 @@ pub enum Command {
     Plan(OfflinePlanArgs),
     /// Train, evaluate and manage placement models
     Model(ModelArgs),
-    /// Replay a real access trace on a cluster of six local hosts under every placement policy
+    /// Replay a real access trace on local clusters, and compare their placement policies
     Demo(DemoArgs),
     /// Print a shell completion script
     Completions(CompletionsArgs),

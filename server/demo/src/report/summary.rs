@@ -35,6 +35,7 @@ impl DemoReport {
                     100.0 * model.local_access_ratio,
                     100.0 * fixed.local_access_ratio
                 ),
+                "Under every policy, operations rest for the first seconds of each replayed hour, when moves are made.".to_owned(),
             ]
         })
     }
