@@ -5,6 +5,7 @@ use crate::compat::query;
 use crate::harness::Cluster;
 use crate::programs;
 
+#[allow(clippy::all, reason = "the program stays as it was written for the release")]
 mod released {
     include!("../../compat/0.6.0/sdk_program.rs");
     pub(super) const MAIN: crate::programs::Main = main;
