@@ -27,6 +27,7 @@ fn wan(flags: &str) -> Option<(Option<i32>, Value, String)> {
 }
 
 #[test]
+#[ignore = "long"]
 fn tenants_are_followed_and_the_targets_are_measured() {
     let Some((code, report, plot)) = wan("--survive region --reads local --set profiler.window_ms=6000")
     else {

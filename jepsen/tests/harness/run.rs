@@ -16,6 +16,7 @@ fn a_short_run_of_the_default_mix_is_ok() {
 }
 
 #[test]
+#[ignore = "long"]
 fn large_values_survive_moves_between_regions() {
     if need::lacks(&[need::NETWORK_FAULTS]) {
         return;
@@ -26,6 +27,9 @@ fn large_values_survive_moves_between_regions() {
 
 fn run_is_ok(flags: &[&str]) {
     let _alone = crate::CPUS.write();
+    // The long tier runs each test in its own process. The demanding cluster tests take this lock too.
+    let turn = std::fs::File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/demanding.lock")).unwrap();
+    turn.lock().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_jepsen"))
         .args(["run", "--seed", SEED, "--out"])

@@ -6,9 +6,10 @@
 //! since a waiting test occupies one. A test stays admitted until its thread ends, however many clusters it starts.
 
 use std::cell::Cell;
+use std::fs::File;
 use std::io::Write;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -43,8 +44,9 @@ const DEMANDING: &[&str] = &[
 static RUNNING: AtomicUsize = AtomicUsize::new(0);
 /// Held by the one test that probes.
 static NEXT: Mutex<()> = Mutex::new(());
-/// Demanding tests wait for each other here, where they do not hold up the rest.
-static DEMANDING_QUEUE: Mutex<()> = Mutex::new(());
+/// Demanding tests wait for each other at this file's lock, where they do not hold up the rest. The long tier runs
+/// each test in its own process. jepsen's runs take the same lock.
+const DEMANDING_LOCK: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/demanding.lock");
 
 thread_local! {
     static ADMISSION: Admission = admit();
@@ -54,7 +56,7 @@ thread_local! {
 struct Admission {
     test: String,
     since: Instant,
-    _turn: Option<MutexGuard<'static, ()>>,
+    _turn: Option<File>,
 }
 
 impl Drop for Admission {
@@ -64,7 +66,7 @@ impl Drop for Admission {
         if let Some(path) = std::env::var_os("CLUSTER_TEST_TIMES") {
             let (cpu, elapsed) = (HOSTS_CPU.get().as_secs_f64(), self.since.elapsed().as_secs_f64());
             let line = format!("{cpu:.1} 0 {elapsed:.1} {}\n", self.test);
-            let file = std::fs::File::options().create(true).append(true).open(path);
+            let file = File::options().create(true).append(true).open(path);
             drop(file.and_then(|mut file| file.write_all(line.as_bytes())));
         }
     }
@@ -83,7 +85,11 @@ pub(crate) fn charge(pid: u32) {
 fn admit() -> Admission {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
     let is_demanding = DEMANDING.iter().any(|prefix| test.starts_with(prefix));
-    let _turn = is_demanding.then(|| DEMANDING_QUEUE.lock().unwrap_or_else(PoisonError::into_inner));
+    let _turn = is_demanding.then(|| {
+        let file = File::create(DEMANDING_LOCK).unwrap();
+        file.lock().unwrap();
+        file
+    });
     let _next = NEXT.lock().unwrap();
     while !has_room() {}
     RUNNING.fetch_add(1, Ordering::Relaxed);

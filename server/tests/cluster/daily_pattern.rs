@@ -94,6 +94,7 @@ async fn work(client: &Client, key: &'static [u8], counter: &mut u64, end: u64) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_default_cluster_trains_a_model_and_moves_home_and_quorum_before_the_load() {
     let cluster = start().await;
     let known = cluster.admin().hosts().await.unwrap().hosts;

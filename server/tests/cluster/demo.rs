@@ -27,26 +27,43 @@ fn assert_verdict_unless_saturated(report: &Value, out: &str) {
     assert_eq!(said, [is_saturated, !is_saturated], "{out}");
 }
 
-#[test]
-fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
+/// Returns the report, and the output and errors, of one day under the model and the fixed placement.
+fn quick_demo(clock_speed: u32) -> (Value, String, String) {
     crate::cpu::reserve();
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     std::fs::write(path("trace"), trace()).unwrap();
     std::fs::write(path("zones"), ZONES).unwrap();
     let files = ["trace", "zones", "report", "svg"].map(|name| format!("--{name}={}", path(name).display()));
+    let clock_speed = format!("--clock-speed={clock_speed}");
     let mut arguments = vec![
         "demo",
         "--quick",
-        "--clock-speed=18000",
+        &clock_speed,
         "--shards=4",
         "--policies=burn-model,static-majority",
     ];
     arguments.extend(files.iter().map(String::as_str));
     let (code, out, error) = godwit(&arguments);
     assert_eq!(code, Some(0), "{out}{error}");
+    assert!(std::fs::read_to_string(path("svg")).unwrap().starts_with("<svg"));
+    let report = serde_json::from_slice(&std::fs::read(path("report")).unwrap()).unwrap();
+    (report, out, error)
+}
 
-    let report: Value = serde_json::from_slice(&std::fs::read(path("report")).unwrap()).unwrap();
+/// On this clock a move has seconds to end, unless the CPUs are saturated, in which case the demo must say so.
+#[test]
+#[ignore = "long"]
+fn the_clients_meet_the_shorter_round_trips_that_the_simulation_predicts() {
+    let (report, out, _) = quick_demo(900);
+    let rtt = |policy: &str| report["policies"][policy]["rtt_mean_us"].as_f64().unwrap();
+    let is_ahead = rtt("burn-model") < 0.7 * rtt("static-majority");
+    assert!(is_ahead || out.contains("NO VERDICT"), "{out}");
+}
+
+#[test]
+fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
+    let (report, out, error) = quick_demo(18_000);
     let figure = |pointer: &str| report.pointer(pointer).unwrap().as_f64().unwrap();
     assert_eq!(
         ["/ops", "/lost_writes", "/errors"].map(figure),
@@ -82,7 +99,6 @@ fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
     }
     assert!(error.contains("hour 12 of 24, "), "{error}");
     assert_verdict_unless_saturated(&report, &out);
-    assert!(std::fs::read_to_string(path("svg")).unwrap().starts_with("<svg"));
 }
 
 #[test]

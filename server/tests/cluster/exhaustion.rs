@@ -168,6 +168,7 @@ async fn connections_without_a_request_keep_no_client_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_host_serves_ten_thousand_idle_connections() {
     godwit_node::process::raise_open_files_limit().unwrap();
     let mut cluster = Cluster::processes(1);

@@ -183,6 +183,7 @@ impl Busy {
 
 /// The log behind a snapshot is kept while it is on its way: or it would have to be sent again and again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_shard_that_is_written_to_all_the_while_is_copied_once() {
     let cluster = start_steady(&in_turn()).await;
     let client = cluster.client().await;
@@ -237,6 +238,7 @@ async fn what_is_written_while_a_shard_is_copied_comes_with_the_copy() {
 
 /// A snapshot that waits behind another has been followed by later ones when its turn comes, and the log behind it is gone.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_shard_that_is_written_to_while_it_waits_for_its_turn_is_copied_once() {
     let cluster = start_steady(&in_turn()).await;
     let client = cluster.client().await;

@@ -120,6 +120,7 @@ async fn fewer_copies_than_the_replication_factor_fail_the_health_check() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn missed_splits_do_not_count_as_lost_replicas() {
     const SPLITS: usize = 50;
     let mut site = Site::start(3).await;

@@ -81,6 +81,7 @@ async fn a_starved_controller_loses_its_homes_is_named_once_and_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn while_all_hosts_are_starved_nobody_is_blamed_and_the_status_says_so() {
     let cluster = Cluster::start_with(3, 1, &[OWN_CPU]).await;
     let starvations = Vec::from_iter(cluster.hosts.iter().map(Starvation::of));

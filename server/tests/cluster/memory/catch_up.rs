@@ -8,6 +8,7 @@ const LIMIT_BYTES: usize = 256 * MIB;
 const SHARDS: u32 = 8;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_host_catches_up_on_large_entries_of_several_shards() {
     let limit = format!("limits.memory_bytes_max={LIMIT_BYTES}");
     let mut cluster = Cluster::start_with(3, SHARDS, &[&limit, "balancer.enabled=false"]).await;

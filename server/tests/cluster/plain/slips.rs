@@ -191,6 +191,7 @@ async fn commands_reach_every_part_of_a_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn keep_alive_outlasts_a_shard_whose_part_has_no_keys() {
     let mut cluster = Cluster::processes(2);
     cluster.hosts[0].start("");

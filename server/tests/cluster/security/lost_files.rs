@@ -152,6 +152,7 @@ impl Secure {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn every_file_fails_closed_when_it_is_missing_empty_or_damaged() {
     const HOST: usize = 2;
     let mut secure = Secure::describe(3);

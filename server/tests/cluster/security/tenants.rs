@@ -100,6 +100,7 @@ fn first_write(session: u64) -> UnaryRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn one_users_sessions_do_not_evict_anothers() {
     let secure = with_two_users().await;
     let ann = secure.client(secure.tls("client.ann")).await;
@@ -120,15 +121,19 @@ async fn one_users_sessions_do_not_evict_anothers() {
             }
         })
     };
-    let began = Instant::now();
-    ann.put("a/z", "v").await.unwrap();
-    stream::iter(1..=limits.sessions_max)
-        .for_each_concurrent(64, &open)
-        .await;
-    ann.put("a/z", "v").await.unwrap();
-    // Anybody may evict a session that has been idle for this long.
-    let may_be_idle = began.elapsed() >= Duration::from_millis(limits.evictable_idle_ms);
-    assert!(ann.stats().sessions_expired == 0 || may_be_idle);
+    // An idle session may be evicted, so a round that takes too long proves nothing.
+    for round in 0..3 {
+        let began = Instant::now();
+        ann.put("a/z", "v").await.unwrap();
+        let expired = ann.stats().sessions_expired;
+        let sessions = (1..=limits.sessions_max).map(|id| id + round * limits.sessions_max);
+        stream::iter(sessions).for_each_concurrent(64, &open).await;
+        ann.put("a/z", "v").await.unwrap();
+        if began.elapsed() < Duration::from_millis(limits.evictable_idle_ms) {
+            return assert_eq!(ann.stats().sessions_expired, expired);
+        }
+    }
+    panic!("no round filled the session table before Ann's session was idle");
 }
 
 fn is_stored_in(path: &Path, text: &str) -> bool {

@@ -9,6 +9,7 @@ use client::{Compare, KeyRange, WatchOptions};
 use super::support::{fill, three_regions, values};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_user_of_20_000_keys_moves_while_it_is_written_to() {
     let (_cluster, _sh, client) = three_regions().await;
     let ann = client.entity("users", "ann").unwrap();
