@@ -25,6 +25,11 @@ pub const BROWSER: Need = Need {
     probe: "chromedriver --version",
     remedy: "install chromium and chromium-driver",
 };
+/// Calls the JSON APIs from a shell script.
+pub const CURL: Need = Need {
+    probe: "curl --version",
+    remedy: "install curl",
+};
 /// The oracle for etcd's API, with `etcdutl` beside it.
 pub const ETCD: Need = Need {
     probe: r#""$ETCD" --version"#,

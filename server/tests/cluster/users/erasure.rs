@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::proto::ErasureState;
 use client::{Action, Transaction};
+use godwit_localcluster::need;
 use storage::disk::RealDisk;
 
 use super::support::{files_with, fill};
@@ -77,6 +78,9 @@ async fn an_erasure_leaves_no_expired_value_and_names_the_host_that_is_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compacting_and_defragmenting_a_keyspace_erases_its_deleted_values() {
+    if need::lacks(&[need::CURL]) {
+        return;
+    }
     let (mut cluster, etcd) = (Cluster::processes(1), crate::harness::free_address());
     cluster.hosts[0].settings.push(format!("etcd.listen={etcd}"));
     cluster.launch().await;
@@ -207,6 +211,9 @@ async fn an_erasure_clears_the_names_in_samples_and_windows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_names_a_keyspace_until_it_is_compacted_or_dropped() {
+    if need::lacks(&[need::CURL]) {
+        return;
+    }
     let etcd = crate::harness::free_address();
     let (cluster, sh) = one_host(&[&format!("etcd.listen={etcd}")]).await;
     let call = |path: &str, body: &str| sh.run(&format!("curl -sf {etcd}/v3/{path} -d '{body}'"));
