@@ -128,11 +128,17 @@ func (k TxKeys) Append(prefix string, value []byte, options ...WriteOption) *Pen
 // Delete removes a key, if it exists.
 func (k TxKeys) Delete(key string) { k.write(operation{Delete: &keyRequest{Key: binary(key)}}, nil) }
 
-// DeleteRange needs a prefix or a bound. It reads no key, so those that others insert before the commit go too.
+// DeleteRange takes a [Prefix] that is not empty, or a [Range] with an End and with a Prefix or Start. Any other
+// is refused, since a missing value is an empty string too, and would delete more.
+//
+// It reads no key, so those that others insert before the commit go too.
 func (k TxKeys) DeleteRange(keys Range) {
 	request, invalid := keys.whole()
-	if keys == (Range{}) {
-		invalid = newError(ErrInvalid, "DeleteRange needs a prefix or a bound")
+	switch {
+	case keys.Prefix == "" && keys.Start == "":
+		invalid = newError(ErrInvalid, "DeleteRange needs a Prefix or a Start")
+	case keys.End == "" && !keys.isPrefix:
+		invalid = newError(ErrInvalid, "the End of DeleteRange is empty; to delete a whole prefix, pass godwit.Prefix(…)")
 	}
 	k.write(operation{DeleteRange: &request}, invalid)
 }

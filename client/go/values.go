@@ -32,10 +32,12 @@ type Range struct {
 	Prefix, Start, End string
 	Limit              int  // of a scan: the number of pairs at most
 	Reverse            bool // of a scan: from the last key to the first. Start is still the lower bound
+
+	isPrefix bool // made by [Prefix], so it lacks bounds on purpose
 }
 
 // Prefix selects the keys that begin with prefix.
-func Prefix(prefix string) Range { return Range{Prefix: prefix} }
+func Prefix(prefix string) Range { return Range{Prefix: prefix, isPrefix: true} }
 
 func (r Range) request() (keyRequest, error) {
 	request := keyRequest{Prefix: binary(r.Prefix), Start: binary(r.Start), End: binary(r.End), Reverse: r.Reverse}

@@ -203,7 +203,7 @@ class Model:
                 scope.delete(key)
             case "range":
                 self.values = {each: value for each, value in self.values.items() if each not in selected}
-                scope.delete_range(prefix, start=start, end=end)
+                scope.delete_range(prefix, start=start, **({"end": end} if end else {}))
             case "destroy" if isinstance(scope, EntityScope) and rng.random() < 0.4:
                 self.values, self.exists = {}, False
                 scope.destroy()

@@ -193,6 +193,17 @@ def test_swapped_bounds_are_refused_everywhere(db: Client) -> None:
             call(start="z", end="a")
 
 
+@pytest.mark.parametrize(("end", "error"), [(None, TypeError), ("", InvalidError), (b"", InvalidError)])
+def test_a_missing_end_deletes_nothing(db: Client, end, error) -> None:
+    ann = db.entity("users", "unread")
+    ann.put("feed/1", "")
+    with pytest.raises(error):
+        ann.delete_range("feed/", end=end)
+    with pytest.raises(error):
+        db.transact(lambda tx: tx.entity("users", "unread").delete_range("feed/", end=end))
+    assert ann.count() == 1
+
+
 def test_a_retried_destruction_spares_a_new_entity(
     db: Client, proxy: Proxy, proxied: Client, pool: ThreadPoolExecutor
 ) -> None:

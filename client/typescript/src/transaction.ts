@@ -213,11 +213,15 @@ export class TransactionKeys {
   }
 
   /**
-   * Needs a prefix or a bound. The keys are not read, so those that others insert before the commit go too.
+   * Needs a prefix or a bound. A bound that is given must be defined, and `end` must not be empty.
+   * The keys are not read, so those that others insert before the commit go too.
    */
   deleteRange(prefix: Bytes, bounds: Bounds = {}): void {
     checkOptions(bounds, "start", "end");
     const keys = range(prefix, bounds);
+    if (("start" in bounds && bounds.start === undefined) || ("end" in bounds && !keys.end)) {
+      throw invalid("a bound of deleteRange is undefined or empty; to delete without it, leave it out");
+    }
     if (!keys.prefix && !keys.start && !keys.end) throw invalid("deleteRange needs a prefix or a bound");
     this.attempt.write({ entity: this.scope, deleteRange: keys });
   }

@@ -216,6 +216,12 @@ test("a misused transaction commits nothing", async () => {
     db.transact((tx) => tx.deleteRange("")),
     { reason: "INVALID" },
   );
+  for (const bounds of [{ end: undefined }, { start: undefined }, { end: "" }, { end: new Uint8Array() }]) {
+    await assert.rejects(
+      db.transact((tx) => tx.deleteRange("slip", bounds)),
+      { reason: "INVALID", message: /undefined or empty/ },
+    );
+  }
   const swallow = (tx: Transaction) =>
     tx
       .entity("none", "a")

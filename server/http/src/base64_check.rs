@@ -2,6 +2,7 @@
 //!
 //! The decoder of protobuf's JSON mapping overlooks partial padding and bits that are left over, and has no option
 //! for either. So a second pass over a document that it has accepted checks the end of each field of bytes.
+//! That pass also finds each `null`, which the decoder takes for an absent field.
 
 use std::fmt;
 
@@ -19,9 +20,22 @@ pub enum TrailingBits {
     Ignored,
 }
 
-pub(crate) fn check(text: &[u8], of: MessageDescriptor, bits: TrailingBits) -> serde_json::Result<()> {
+/// `without_null` has the full names of the messages whose fields of bytes may be absent, but not `null`.
+pub(crate) fn check(
+    text: &[u8],
+    of: MessageDescriptor,
+    bits: TrailingBits,
+    without_null: &[&str],
+) -> serde_json::Result<()> {
     let (name, kind) = ("", &Kind::Message(of));
-    Field { name, kind, bits }.deserialize(&mut serde_json::Deserializer::from_slice(text))
+    Field {
+        name,
+        kind,
+        bits,
+        without_null,
+        is_nullable: true,
+    }
+    .deserialize(&mut serde_json::Deserializer::from_slice(text))
 }
 
 #[derive(Clone, Copy)]
@@ -29,6 +43,8 @@ struct Field<'a> {
     name: &'a str,
     kind: &'a Kind,
     bits: TrailingBits,
+    without_null: &'a [&'a str],
+    is_nullable: bool,
 }
 
 impl<'de> DeserializeSeed<'de> for Field<'_> {
@@ -49,8 +65,14 @@ impl<'de> Visitor<'de> for Field<'_> {
         f.write_str("a message or base64")
     }
 
-    fn visit_unit<E>(self) -> Result<(), E> {
-        Ok(())
+    fn visit_unit<E: Error>(self) -> Result<(), E> {
+        let refused = || {
+            E::custom(format!(
+                "`{}` is null: give it a value, or leave it out",
+                self.name
+            ))
+        };
+        self.is_nullable.then_some(()).ok_or_else(refused)
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
@@ -85,7 +107,8 @@ impl<'de> Visitor<'de> for Field<'_> {
                 Some(field) => fields.next_value_seed(Field {
                     name,
                     kind: &field.kind(),
-                    bits: self.bits,
+                    is_nullable: !self.without_null.contains(&field.parent_message().full_name()),
+                    ..self
                 })?,
                 None => fields.next_value::<IgnoredAny>().map(drop)?,
             }

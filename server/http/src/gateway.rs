@@ -59,6 +59,7 @@ pub struct Documents {
     trailing_bits: TrailingBits,
     bytes_max: usize,
     is_text: bool,
+    without_null: &'static [&'static str],
 }
 
 impl Documents {
@@ -78,6 +79,7 @@ impl Documents {
             trailing_bits,
             bytes_max,
             is_text: false,
+            without_null: &[],
         }
     }
 
@@ -88,6 +90,12 @@ impl Documents {
             is_text: true,
             ..self
         }
+    }
+
+    /// Refuses `null` for a field of bytes in the messages with these full names.
+    #[must_use]
+    pub fn without_null_in(self, without_null: &'static [&'static str]) -> Self {
+        Self { without_null, ..self }
     }
 
     /// The whole body as one document. An empty body is an empty message.
@@ -146,7 +154,12 @@ impl Documents {
         let mut parser = serde_json::Deserializer::from_slice(&text);
         let message = DynamicMessage::deserialize_with_options(descriptor, &mut parser, &self.options)?;
         parser.end()?;
-        base64_check::check(&text, self.descriptor.clone(), self.trailing_bits)?;
+        base64_check::check(
+            &text,
+            self.descriptor.clone(),
+            self.trailing_bits,
+            self.without_null,
+        )?;
         Ok(Some(message.encode_to_vec().into()))
     }
 }

@@ -138,6 +138,8 @@ impl JsonCall {
             TrailingBits::Refused,
             bytes_max,
         );
+        // A null is a value that the caller lacked, and an absent bound would delete more.
+        let documents = documents.without_null_in(&["godwit.store.v1.DeleteRangeRequest"]);
         let documents = match encoding {
             Encoding::Base64 => documents,
             Encoding::Text => documents.with_text(),

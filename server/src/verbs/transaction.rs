@@ -19,6 +19,9 @@ use super::input::{LeaseId, Octets, without_bom};
 use super::kv::failed_write;
 use super::text::{self, counted, escaped, quoted};
 
+const ENDLESS_DELETION: &str =
+    r#"delete_range needs an end that is not empty; {"hex": "ff"} follows all keys that are text"#;
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
@@ -46,6 +49,13 @@ struct ScopedAction {
     entity: Option<String>,
     #[serde(flatten)]
     action: ActionDocument,
+}
+
+impl ScopedAction {
+    /// An absent or empty `end` is more often an unset variable than intended.
+    fn is_endless_deletion(&self) -> bool {
+        matches!(&self.action, ActionDocument::DeleteRange { end, .. } if end.0.is_empty())
+    }
 }
 
 /// One of the properties, compared as `is` says; or a snapshot token, with an optional part of its range.
@@ -250,6 +260,13 @@ pub(super) fn parse(text: &[u8]) -> Result<(Steps, Outline), String> {
             // It takes effect last and has no result, so elsewhere it would shift the positions of the results.
             ThenDocument::Action(_) => return Err("destroy must follow all other actions".to_owned()),
         }
+    }
+    if then
+        .iter()
+        .chain(&document.otherwise)
+        .any(ScopedAction::is_endless_deletion)
+    {
+        return Err(ENDLESS_DELETION.to_owned());
     }
     let outline = Outline {
         destroyed: destroyed.clone(),
@@ -506,6 +523,9 @@ mod tests {
             (r#"{"then": [{"destroy": "u/a"}, {"get": "a"}]}"#, "must follow"),
             (r#"{"then": [{"destroy": "u/a", "entity": "u/b"}]}"#, "an action"),
             (r#"{"else": [{"destroy": "u/a"}]}"#, "an action"),
+            (r#"{"then": [{"delete_range": "a"}]}"#, "needs an end"),
+            (r#"{"else": [{"delete_range": "a", "end": ""}]}"#, "needs an end"),
+            (r#"{"then": [{"delete_range": "a", "end": null}]}"#, "an action"),
             ("[", "EOF"),
         ] {
             let error = parse(text.as_bytes()).expect_err(text);

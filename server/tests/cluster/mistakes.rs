@@ -1,6 +1,6 @@
 //! Mistakes that would pass in silence get an answer: text in place of base64, rounded ids, a useless version hold.
 
-use super::command_line::Shell;
+use super::command_line::{Shell, one_host};
 use super::harness::{Cluster, until};
 use super::http::fetch;
 
@@ -29,6 +29,30 @@ async fn the_json_service_refuses_base64_that_no_encoder_writes() {
             "{body}: {said}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_null_bound_deletes_nothing() {
+    let (cluster, sh) = one_host().await;
+    sh.run("g kv put feed/1 unread");
+    for (method, list) in [("Txn", "success"), ("Commit", "writes")] {
+        for bound in ["start", "end"] {
+            let body =
+                format!(r#"{{"{list}": [{{"deleteRange": {{"prefix": "ZmVlZC8=", "{bound}": null}}}}]}}"#);
+            let (code, said) = fetch(
+                &cluster.hosts[0].address,
+                &format!("POST /v1/{method}"),
+                &[],
+                &body,
+            )
+            .await;
+            assert!(
+                code == 400 && said.contains(&format!("`{bound}` is null")),
+                "{body}: {said}"
+            );
+        }
+    }
+    assert_eq!(sh.run("g kv count"), "1\n");
 }
 
 #[tokio::test]

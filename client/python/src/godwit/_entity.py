@@ -16,7 +16,8 @@ from ._types import (
     decode_location,
     decode_pair,
     encode,
-    key_range,
+    NoEnd,
+    range_to_delete,
     read_options,
     selects,
     ttl_ms,
@@ -70,13 +71,13 @@ class AsyncEntity:
         return (await self._transport.call(lambda stub: stub.EntityDelete, request)).existed
 
     async def delete_range(
-        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes | NoEnd = NoEnd.OMITTED
     ) -> int:
         """Removes the keys that `scan` would return, at one instant. The entity stays.
 
         Returns their number. `UnknownOutcomeError` means that they are removed, and the number was lost.
         """
-        keys = key_range(prefix, start, end)
+        keys = range_to_delete(prefix, start, end)
         # A host refuses a range without bounds or keys. No key is empty, so none precedes a zero byte.
         keys.start = keys.start or b"\0"
         if not selects(keys, max(keys.prefix, keys.start)):

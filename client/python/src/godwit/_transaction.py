@@ -21,7 +21,8 @@ from ._types import (
     Lease,
     decode_pair,
     encode,
-    key_range,
+    NoEnd,
+    range_to_delete,
     put_request,
     scan_request,
     selects,
@@ -179,10 +180,10 @@ class AsyncScope:
 
     @during_run
     def delete_range(
-        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes | NoEnd = NoEnd.OMITTED
     ) -> None:
         """Removes the keys that `scan` would select, at the commit. Others may change them until then."""
-        keys = key_range(prefix, start, end)
+        keys = range_to_delete(prefix, start, end)
         if not (self._name or keys.prefix or keys.start or keys.end):
             raise ValueError("delete_range of plain keys needs a prefix, a start or an end")
         self._ordered.append(pb.Write(entity=self._name, delete_range=keys))

@@ -2,6 +2,7 @@
 
 import math
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any, Literal
 
 from ._errors import GodwitError, InvalidError
@@ -194,6 +195,19 @@ def key_range(prefix: str | bytes, start: str | bytes, end: str | bytes) -> pb.D
     keys = pb.DeleteRangeRequest(prefix=encode(prefix), start=encode(start), end=encode(end))
     if keys.end and keys.start > keys.end:
         raise InvalidError("start is after end: the lower bound comes first")
+    return keys
+
+
+class NoEnd(Enum):
+    """The default of a deletion's `end`. It is not `b""`, which a missing value can be too."""
+
+    OMITTED = auto()
+
+
+def range_to_delete(prefix: str | bytes, start: str | bytes, end: str | bytes | NoEnd) -> pb.DeleteRangeRequest:
+    keys = key_range(prefix, start, b"" if isinstance(end, NoEnd) else end)
+    if not (keys.end or isinstance(end, NoEnd)):
+        raise InvalidError("the end of delete_range is empty; to delete without one, leave it out")
     return keys
 
 
