@@ -1,7 +1,7 @@
 //! Standard output and standard error that tolerate a closed pipe, as in `godwit ... | head`.
 
 use std::fmt::Display;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 /// Standard output that discards what nobody reads, so that a command still finishes its work and exits
 /// with its own code. Commands that stream use plain standard output, and stop when the reader has gone.
@@ -42,6 +42,17 @@ pub(crate) fn to_stderr(line: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
+/// Control characters, and the embeddings, overrides and isolates that reorder the rest of a line.
 pub(crate) fn is_terminal_control(c: char) -> bool {
     c.is_control() && !matches!(c, '\n' | '\t')
+        || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// The default of a `--limit`. A person sees that a list was cut, whereas a script would take the part for the whole.
+pub(crate) fn default_limit<T>(on_terminal: T, unlimited: T) -> T {
+    if io::stdout().is_terminal() {
+        on_terminal
+    } else {
+        unlimited
+    }
 }

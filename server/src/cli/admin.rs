@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use super::moment::{Moment, parse_moment};
 use super::rules::{RulesArgs, ShiftArgs, StandbyArgs};
 use super::windows::WindowArgs;
+use crate::output::default_limit;
 
 /// Flags shared by the admin verbs, and the verb.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -200,8 +201,9 @@ pub struct TrustArgs {
     /// Re-enable the suspended policies of this proposer
     #[arg(long, value_enum, value_name = "PROPOSER")]
     pub restore: Option<BetArg>,
-    /// Show at most this many evaluated moves, the most recent ones
-    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Show at most this many evaluated moves, the most recent ones [default: 20 on a terminal, otherwise all]
+    #[arg(long, value_name = "N", default_value_t = default_limit(20, u32::MAX), hide_default_value = true,
+        value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
     /// Reason to record in the history
     #[arg(long, default_value = "", requires = "restore")]
@@ -278,6 +280,7 @@ pub enum RateArg {
 fn parse_data_limit(text: &str) -> Result<(String, u64), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     let name = name.strip_prefix("limits.").unwrap_or(name);
+    super::units::check_bare(name, value).map_err(|error| error.to_string())?;
     let value = match godwit_node::config::Unit::of_setting(name) {
         Some(unit) => unit.parse(value).map_err(|error| error.to_string())?,
         None => value.parse().map_err(|_| "expected a whole number")?,
@@ -412,8 +415,9 @@ pub struct MigrationsArgs {
     /// Include finished migrations
     #[arg(long)]
     pub all: bool,
-    /// At most this many, newest first
-    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+    /// At most this many, newest first [default: 50 on a terminal, otherwise all]
+    #[arg(long, value_name = "N", default_value_t = default_limit(50, u32::MAX), hide_default_value = true,
+        value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
 }
 
@@ -505,8 +509,9 @@ pub struct HistoryArgs {
     /// Show all-time counts by kind of event instead
     #[arg(long)]
     pub totals: bool,
-    /// Show at most this many events, the most recent ones
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Show at most this many events, the most recent ones [default: 100 on a terminal, otherwise all]
+    #[arg(long, value_name = "N", default_value_t = default_limit(100, u32::MAX), hide_default_value = true,
+        value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
 }
 
@@ -682,7 +687,10 @@ mod tests {
             admin(&["replicas", "0"]).unwrap().verb,
             AdminVerb::Replicas(ReplicasArgs { shard: Some(0) })
         );
-        let migrations = MigrationsArgs { all: true, limit: 50 };
+        let migrations = MigrationsArgs {
+            all: true,
+            limit: default_limit(50, u32::MAX),
+        };
         assert_eq!(
             admin(&["migrations", "--all"]).unwrap().verb,
             AdminVerb::Migrations(migrations)

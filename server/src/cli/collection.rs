@@ -5,6 +5,8 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use client::SnapshotToken;
 
+use crate::output::default_limit;
+
 /// Flags of `godwit collection`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct CollectionArgs {
@@ -88,8 +90,8 @@ pub struct CollectionScanArgs {
     /// Start at this id
     #[arg(long, value_name = "ID")]
     pub from: Option<String>,
-    /// At most this many pairs; 0 is unlimited
-    #[arg(long, value_name = "N", default_value_t = 100)]
+    /// At most this many pairs; 0 is unlimited [default: 100 on a terminal, otherwise all]
+    #[arg(long, value_name = "N", default_value_t = default_limit(100, 0), hide_default_value = true)]
     pub limit: u64,
     /// Read one instant, and print its token to standard error, or as the last line of JSON
     #[arg(long, conflicts_with = "snapshot")]

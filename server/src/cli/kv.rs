@@ -10,6 +10,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
+use crate::output::default_limit;
+
 /// Flags shared by the key verbs, and the verb.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct KvArgs {
@@ -188,8 +190,9 @@ pub struct GetArgs {
 pub struct KeyHistoryArgs {
     /// The key
     pub key: String,
-    /// At most this many versions
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    /// At most this many versions [default: 100 on a terminal, otherwise all]
+    #[arg(long, value_name = "N", default_value_t = default_limit(100, u32::MAX), hide_default_value = true,
+        value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
     /// Only versions older than this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
@@ -339,13 +342,14 @@ pub struct DeleteArgs {
     #[arg(long)]
     pub previous: bool,
     /// Delete all keys that begin with KEY
-    #[arg(long, conflicts_with_all = ["previous", "end"])]
+    #[arg(long, group = "range", conflicts_with_all = ["previous", "end"])]
     pub prefix: bool,
     /// Delete the keys from KEY up to but excluding END
-    #[arg(long, conflicts_with = "previous", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, group = "range", conflicts_with = "previous",
+        value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub end: Option<String>,
-    /// Allow an empty prefix, which deletes every key
-    #[arg(long, requires = "prefix")]
+    /// Allow an empty KEY, which deletes from the first key on
+    #[arg(long, requires = "range")]
     pub all: bool,
 }
 
@@ -361,8 +365,8 @@ pub struct ScanArgs {
     /// All keys that begin with PREFIX
     #[arg(long, conflicts_with_all = ["start", "end"])]
     pub prefix: Option<String>,
-    /// At most this many pairs; 0 is unlimited
-    #[arg(long, value_name = "N", default_value_t = 100)]
+    /// At most this many pairs; 0 is unlimited [default: 100 on a terminal, otherwise all]
+    #[arg(long, value_name = "N", default_value_t = default_limit(100, 0), hide_default_value = true)]
     pub limit: u64,
     /// Print keys without values
     #[arg(long)]
@@ -519,7 +523,7 @@ mod tests {
             start: String::new(),
             end: String::new(),
             prefix: None,
-            limit: 100,
+            limit: default_limit(100, 0),
             keys_only: false,
             reverse: false,
             print_snapshot: false,

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, value_parser};
 
 use super::Encoding;
+use crate::output::default_limit;
 
 /// A range of keys; all keys by default.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -100,8 +101,9 @@ pub struct HotArgs {
     /// How long to measure
     #[arg(long, value_name = "MS", default_value_t = 2_000, value_parser = value_parser!(u64).range(100..=600_000))]
     pub interval: u64,
-    /// Show at most this many shards
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    /// Show at most this many shards [default: 10 on a terminal, otherwise all]
+    #[arg(long, value_name = "N", default_value_t = default_limit(10, u32::MAX), hide_default_value = true,
+        value_parser = value_parser!(u32).range(1..))]
     pub limit: u32,
 }
 

@@ -15,6 +15,30 @@ use godwit_node::config::Unit;
 /// The flags that may omit `-ms`.
 const SHORTENED: [&str; 5] = ["ttl", "deadline", "staleness", "retention", "piece"];
 
+/// Durations after which something is deleted or given up, each with the least bare number that is taken for
+/// milliseconds. A lower one was more likely meant as seconds or days.
+const DESTRUCTIVE: [(&str, u64); 3] = [
+    ("history-age", 86_400_000),
+    ("dead-after", 5_000),
+    ("retention-ms", 10_000),
+];
+
+/// A number that needs its unit.
+#[derive(Debug, thiserror::Error)]
+#[error("this would be only {0} milliseconds; add a unit, as in {0}ms, {0}s or {0}d")]
+pub(super) struct BareNumber(u64);
+
+/// Refuses a bare number if a wrong guess at its unit would delete something. `name` is a flag's or a limit's.
+pub(super) fn check_bare(name: &str, text: &str) -> Result<(), BareNumber> {
+    let listed = DESTRUCTIVE
+        .iter()
+        .find(|(flag, _)| *flag == name.replace('_', "-"));
+    match (listed, text.trim().parse()) {
+        (Some((_, least)), Ok(ms)) if (1..*least).contains(&ms) => Err(BareNumber(ms)),
+        _ => Ok(()),
+    }
+}
+
 /// As [`Parser::parse_from`], with units. For the workspace's other programs.
 pub fn parse_with_units<P: Parser>(arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> P {
     let arguments = Vec::from_iter(arguments.into_iter().map(Into::into));
@@ -86,7 +110,11 @@ fn parse_seconds(text: &str) -> Result<f64, Box<dyn Error + Send + Sync>> {
 
 fn convert<T: Clone + Send + Sync + 'static>(arg: Arg, unit: Unit) -> Arg {
     let number = Arg::new("number").value_parser(arg.get_value_parser().clone());
+    let name = arg
+        .get_long()
+        .map_or_else(|| arg.get_id().to_string(), str::to_owned);
     arg.value_parser(move |text: &str| -> Result<T, Box<dyn Error + Send + Sync>> {
+        check_bare(&name, text)?;
         // clap runs a type-erased parser only as a part of a command.
         let command = Command::new("").no_binary_name(true).arg(number.clone());
         match command.try_get_matches_from([unit.parse(text)?.to_string()]) {
@@ -129,6 +157,25 @@ mod tests {
             assert_eq!(parse(" 30s").unwrap(), parse("-ms 30000").unwrap());
             for bare in [" 3000", "=3000"] {
                 assert!(parse(bare).unwrap_err().to_string().contains("such as 3000s"));
+            }
+        }
+    }
+
+    #[test]
+    fn a_brief_duration_that_deletes_needs_a_unit() {
+        for (flag, bare) in [
+            ("admin limits --history-age ", 30),
+            ("admin limits --history-age ", 2_592_000),
+            ("admin limits --dead-after ", 300),
+            ("admin limits --set retention_ms=", 3_600),
+            ("admin limits --set limits.retention_ms=", 3_600),
+            ("keyspace create a --retention-ms ", 3_600),
+            ("keyspace update a --retention-ms=", 30),
+        ] {
+            let error = parse(&format!("{flag}{bare}")).unwrap_err().to_string();
+            assert!(error.contains(&format!("as in {bare}ms, {bare}s")), "{error}");
+            for value in [&format!("{bare}ms"), "0", "86400000"] {
+                parse(&format!("{flag}{value}")).unwrap();
             }
         }
     }

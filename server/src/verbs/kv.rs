@@ -10,7 +10,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use client::{Expect, Expiry, KeyRange, KeyValue, MutationError, Previous, ReadError, ReadMode};
+use client::{
+    Client, Expect, Expiry, KeyRange, KeyValue, MutationError, Previous, ReadError, ReadMode, Versions,
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -297,7 +299,7 @@ impl Verb<'_> {
     pub(super) fn range_to_delete(&self, args: DeleteArgs) -> Result<KeyRange, VerbError> {
         let prefix = args.prefix.then_some(args.key.as_str());
         let range = range_of(&args.key, &args.end.unwrap_or_default(), prefix, self.encoding)?;
-        if range == KeyRange::all() && !args.all {
+        if range.start.is_empty() && !args.all {
             return Err(VerbError::DeletesAll);
         }
         Ok(range)
@@ -336,7 +338,7 @@ impl Verb<'_> {
         let key = self.encoding.decode(&key)?;
 
         let client = self.open().await?.client;
-        let found = client.history(key.clone(), limit, before).await;
+        let found = versions(&client, &key, limit, before).await;
         let found = found.map_err(|source| unread(text::abridged(&key), source))?;
         if self.json {
             self.print(&pairs::versions_document(&key, &found).to_string())?;
@@ -449,6 +451,25 @@ fn read_mode(choice: ReadChoice, staleness_ms: u32) -> Option<ReadMode> {
         ReadChoice::Follower => ReadMode::Follower,
         ReadChoice::Stale => ReadMode::Stale(Duration::from_millis(staleness_ms.into())),
     })
+}
+
+/// Up to `limit` versions, newest first. A host's reply holds only a page of them.
+async fn versions(
+    client: &Client,
+    key: &Bytes,
+    limit: u32,
+    before: Option<u64>,
+) -> Result<Versions, ReadError> {
+    let mut found = client.history(key.clone(), limit, before).await?;
+    while found.more
+        && let Some(last) = found.versions.last()
+        && let left @ 1.. = limit.saturating_sub(u32::try_from(found.versions.len()).unwrap_or(limit))
+    {
+        let page = client.history(key.clone(), left, Some(last.mod_revision)).await?;
+        found.versions.extend(page.versions);
+        (found.more, found.oldest) = (page.more, page.oldest);
+    }
+    Ok(found)
 }
 
 pub(super) fn exit(found: bool) -> Exit {

@@ -51,18 +51,6 @@ impl Operator<'_> {
     }
 
     async fn change_limits_with_warnings(&self, request: ChangeLimitsRequest) -> Result<Listing, VerbError> {
-        slips::warn_if_brief(
-            "--dead-after",
-            request.dead_after_ms,
-            5_000,
-            "a host that is down is given up",
-        );
-        slips::warn_if_brief(
-            "--history-age",
-            request.history_age_ms,
-            600_000,
-            "events are erased",
-        );
         let dropped = match request.history_age_ms.is_some() || request.history_events.is_some() {
             true => slips::events_dropped(&self.calls).await,
             false => None,

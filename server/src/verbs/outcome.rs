@@ -242,8 +242,8 @@ pub enum VerbError {
     /// A put has no value.
     #[error("no value: pass it as an argument ('' for an empty one), on standard input or with --value-file")]
     NoValue,
-    /// An empty prefix is more often an unset shell variable than intended.
-    #[error("an empty prefix deletes every key; add --all to confirm")]
+    /// An empty prefix or start is more often an unset shell variable than intended.
+    #[error("an empty prefix or start deletes from the first key on; add --all to confirm")]
     DeletesAll,
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]

@@ -27,16 +27,6 @@ pub(super) async fn warn_of_unknown_regions(admin: &AdminClient, regions: &[Stri
     }
 }
 
-/// Warns of a duration below `usual_min_ms`, which was probably meant in a larger unit.
-pub(super) fn warn_if_brief(flag: &str, value_ms: Option<u64>, usual_min_ms: u64, effect: &str) {
-    if let Some(ms) = value_ms.filter(|ms| (1..usual_min_ms).contains(ms)) {
-        notice(format!(
-            "warning: with this {flag}, {effect} after only {ms} ms; a bare number is in milliseconds, \
-             and units such as 5m or 30d are accepted"
-        ));
-    }
-}
-
 /// How many events the cluster's history has dropped so far.
 pub(super) async fn events_dropped(admin: &AdminClient) -> Option<u64> {
     let request = HistoryRequest {

@@ -12,6 +12,8 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::output::is_terminal_control;
+
 /// A line under the header, and nothing else that is not content: listings may be long.
 const STYLE: TableStyle = TableStyle::new().header_separator(LineStyle::none().fill('─'));
 
@@ -96,7 +98,7 @@ fn push_escaped(text: &mut String, c: char) {
         '\n' => text.push_str("\\n"),
         '\r' => text.push_str("\\r"),
         '\t' => text.push_str("\\t"),
-        c if c.is_control() => push_hex(text, c.encode_utf8(&mut [0; 4]).as_bytes()),
+        c if is_terminal_control(c) => push_hex(text, c.encode_utf8(&mut [0; 4]).as_bytes()),
         c => text.push(c),
     }
 }
@@ -206,6 +208,7 @@ mod tests {
             (b"a\nb\tc\r", r"a\nb\tc\r"),
             (b"\x1b[31m\0\x7f", r"\x1b[31m\x00\x7f"),
             ("\u{9b}31m".as_bytes(), r"\xc2\x9b31m"),
+            ("a\u{202e}b\u{2067}".as_bytes(), r"a\xe2\x80\xaeb\xe2\x81\xa7"),
             (b"a\xffb\xc3", r"a\xffb\xc3"),
             (br"\x00", r"\\x00"),
             (b"", ""),

@@ -79,13 +79,11 @@ async fn bulk_commands_cover_all_pages_and_shards() {
     let (_cluster, sh) = one_host().await;
     sh.run(r#"seq -f '{"key":"p/%04g","value":"v"}' 1010 | g kv import; g kv put --hex ff00 80"#);
     assert_eq!(sh.run("g kv count; g kv count --prefix p/"), "1011\n1010\n");
-    assert_eq!(
-        sh.expect(0, r#"more, from "p/0101""#, "g kv scan")
-            .lines()
-            .count(),
-        100
-    );
-    assert_eq!(sh.run("g kv scan --limit 0").lines().count(), 1011);
+    let on_terminal = sh.run(r#"script -qec '"$G" kv scan' /dev/null"#);
+    assert!(on_terminal.contains(r#"more, from "p/0101""#), "{on_terminal}");
+    assert_eq!(on_terminal.matches("\tv").count(), 100);
+    assert_eq!(sh.run("g kv scan").lines().count(), 1011);
+    sh.expect(0, r#"more, from "p/0101""#, "g kv scan --limit 100");
     sh.expect(
         1,
         "more than 1000 keys",
@@ -93,6 +91,7 @@ async fn bulk_commands_cover_all_pages_and_shards() {
     );
     sh.run("g kv export >all");
     sh.expect(64, "--all", "g kv delete --prefix ''");
+    sh.expect(64, "--all", "g kv delete '' --end p/0003");
     assert_eq!(sh.run("g kv delete p/0001 --end p/0003"), "deleted 2 keys\n");
     assert_eq!(sh.run("g kv delete --prefix p/"), "deleted 1008 keys\n");
     assert_eq!(sh.run("g kv delete --hex 01 --end ffff"), "deleted 1 key\n");
@@ -111,6 +110,30 @@ async fn bulk_commands_cover_all_pages_and_shards() {
     let results = &sh.json("g kv txn --json counts || test $? = 2")["results"];
     assert!(results[1]["value"] == 2 && results[2]["value"] == 0, "{results}");
     assert!(sh.expect(2, "", "g kv txn counts").contains("counted 2 in"));
+}
+
+#[tokio::test]
+async fn a_script_gets_whole_lists() {
+    let cluster = Cluster::start_with(1, 1, &["limits.scan_pairs_max=40"]).await;
+    let sh = Shell::new(&cluster.addresses());
+    sh.run(
+        r#"for n in {1..101}; do g kv put k $n; done; for n in {1..101}; do g admin limits --homes $n; done"#,
+    );
+    let versions = sh.json("g kv history k --json");
+    let values = versions["versions"].as_array().unwrap().iter();
+    assert!(
+        values
+            .map(|it| it["value"].as_str().unwrap().parse::<u32>().unwrap())
+            .eq((1..=101).rev())
+    );
+    assert_eq!(versions["more"], false);
+    assert_eq!(
+        sh.json("g kv history k --json --limit 50")["versions"][49]["value"],
+        "52"
+    );
+    assert!(sh.run("g admin history").matches("homes_max").count() > 100);
+    sh.run(r#"g collection create users; seq -f '{"key":"%g","value":"v"}' 101 | g kv import --entity users/ann"#);
+    assert_eq!(sh.run("g collection scan users").lines().count(), 101);
 }
 
 #[tokio::test]
@@ -453,9 +476,10 @@ async fn likely_slips_are_carried_out_with_a_warning() {
     );
     for (warning, command) in [
         ("the new limit erased", "g admin limits --history-events 2"),
-        ("after only 30 ms", "g admin limits --history-age 30"),
-        ("after only 3600 ms", "g keyspace create a --retention-ms 3600"),
-        (r#"region "mars""#, "g keyspace update a --home mars"),
+        (
+            r#"region "mars""#,
+            "g keyspace create a; g keyspace update a --home mars",
+        ),
         (r#"region "mars""#, "g admin rules prefix p --home mars"),
     ] {
         sh.expect(0, warning, command);

@@ -79,12 +79,6 @@ async fn warn_of_slips(hosts: &ConnectArgs, verb: &KeyspaceVerb) {
         KeyspaceVerb::Import(import) => &import.settings,
         _ => return,
     };
-    slips::warn_if_brief(
-        "--retention-ms",
-        settings.retention_ms,
-        60_000,
-        "old versions are erased",
-    );
     if let Ok(admin) = crate::verbs::connect::operator_of(&hosts.connect) {
         slips::warn_of_unknown_regions(&admin, &settings.regions, settings.home.as_deref()).await;
     }

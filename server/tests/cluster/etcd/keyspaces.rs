@@ -106,7 +106,7 @@ async fn a_full_keyspace_refuses_puts_until_it_is_compacted_or_enlarged() {
 #[tokio::test]
 async fn a_retention_compacts_by_itself() {
     let served = Served::start(1, &[]).await;
-    served.run("keyspace create other --retention-ms 1000").unwrap();
+    served.run("keyspace create other --retention 1s").unwrap();
     eventually("revision 2 is compacted", || async {
         write(&served.other, "a", "1").await;
         let past = served
@@ -126,7 +126,7 @@ async fn a_retention_compacts_by_itself() {
 #[tokio::test]
 async fn history_expires_without_writes() {
     let served = Served::start(1, &[]).await;
-    served.run("keyspace create other --retention-ms 1000").unwrap();
+    served.run("keyspace create other --retention 1s").unwrap();
     write(&served.other, "a", &"v".repeat(30_000)).await;
     write(&served.other, "a", "v").await;
     eventually("only the current version counts", || async {

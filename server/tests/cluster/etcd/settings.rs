@@ -33,7 +33,7 @@ async fn limits_and_retention_change_while_a_keyspace_serves() {
     );
 
     write(&client, "a", "").await;
-    served.run("keyspace update default --retention-ms 1000").unwrap();
+    served.run("keyspace update default --retention 1s").unwrap();
     eventually("revision 2 is compacted", || async {
         let past = client
             .call(pb::RangeRequest {
