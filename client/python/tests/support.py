@@ -78,6 +78,7 @@ class Proxy(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self.endpoint = f"127.0.0.1:{self.server_address[1]}"
         self.reply_bytes = math.inf
+        self.reply_delay = 0.0
         self.down = False
         self.connections: set[object] = set()
         self._ports = itertools.cycle([int(target.rpartition(":")[2]) for target in targets])
@@ -99,6 +100,7 @@ class Proxy(socketserver.ThreadingTCPServer):
                         host.sendall(chunk)
                     elif self.reply_bytes > 0:
                         self.reply_bytes -= len(chunk)
+                        time.sleep(self.reply_delay)
                         request.sendall(chunk)
 
 

@@ -76,6 +76,21 @@ def test_waiters_outlast_the_timeout_and_leave_when_cancelled(db: Client, godwit
     asyncio.run(contend())
 
 
+def test_a_distant_waiter_outlasts_the_timeout(db: Client, proxy: Proxy) -> None:
+    def take(client: Client) -> int:
+        with client.lock("a", ttl=TIMEOUT_S) as lock:
+            return lock.token
+
+    with Client([proxy.endpoint], timeout=6) as distant, ThreadPoolExecutor() as pool:
+        with db.lock("a", ttl=TIMEOUT_S) as held:
+            waiter = pool.submit(take, distant)
+            eventually(lambda: db.count("a\0"))
+            proxy.reply_delay = 0.6  # The host's STILL_QUEUED now arrives after each attempt's deadline.
+            time.sleep(7)
+            proxy.reply_delay = 0
+        assert waiter.result() > held.token
+
+
 def test_an_interrupt_releases_the_lock(db: Client) -> None:
     with pytest.raises(KeyboardInterrupt), db.lock("a", ttl=TIMEOUT_S):
         raise KeyboardInterrupt

@@ -8,6 +8,8 @@ import weakref
 from collections.abc import Iterator
 from contextlib import suppress
 
+from grpc import StatusCode
+
 from ._block import entering_thread
 from ._connection import Connection
 from ._errors import GodwitError, InvalidError, LockLostError, UnavailableError, UsageError
@@ -165,7 +167,9 @@ async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -
         try:
             response = await connection.send(connection.stub.Lock, request, timeout, transport.caller)
         except UnavailableError as error:
-            if request.wait_ms and error.reason == "STILL_QUEUED" and error._retry == "here":
+            is_queued = error.reason == "STILL_QUEUED" and error._retry == "here"
+            is_silent = error.reason is None and error.code == StatusCode.DEADLINE_EXCEEDED
+            if request.wait_ms and (is_queued or is_silent):
                 return error
             raise
         # The reply's own delay is unknown, so its time counts from the request.
@@ -174,5 +178,7 @@ async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -
         return lock if response.acquired else None
 
     while isinstance(outcome := await transport.retry(attempt, request), UnavailableError):
-        pass
+        if outcome.reason is None:
+            # Over a slow link, STILL_QUEUED misses the deadline. Only a silent host makes this call fail over.
+            await transport.call(lambda stub: stub.Leader, pb.LeaderRequest(name=request.name))
     return outcome
