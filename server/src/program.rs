@@ -9,7 +9,8 @@ use clap::{CommandFactory, FromArgMatches};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::{
-    Cli, CollectionVerb, Command, HostNames, KvVerb, grouped_by_task, require_units, with_hint, with_units,
+    AdminVerb, Cli, CollectionVerb, Command, HostNames, KvVerb, grouped_by_task, require_units, with_hint,
+    with_units,
 };
 use crate::output::{Stdout, ignore_closed_pipe, notice};
 use crate::verbs::{self, Exit, VerbError, security, supervise};
@@ -63,7 +64,13 @@ async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box
     }
     let ids = Box::pin(verbs::host_ids(&cli, addresses)).await?;
     names.ids().extend(ids);
-    Ok(parse()?)
+    let mut cli = parse()?;
+    if let Command::Admin(args) = &mut cli.command
+        && let AdminVerb::CanStop(args) = &mut args.verb
+    {
+        args.address = names.ids().keys().next().cloned();
+    }
+    Ok(cli)
 }
 
 /// Prints an error and returns its exit code.

@@ -30,6 +30,9 @@ pub struct RangeArgs {
 pub struct CanStopArgs {
     /// Host id or address [default: the first host of --connect]
     pub host: Option<u64>,
+    /// The address that `host` was looked up from.
+    #[arg(skip)]
+    pub address: Option<String>,
     /// How long to wait until the host can stop
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(..=604_800))]
     pub timeout: u64,

@@ -177,7 +177,7 @@ pub(super) async fn lacks_shards(connect: &ConnectArgs) -> bool {
 pub(crate) async fn host_ids(cli: &Cli, addresses: Vec<String>) -> Result<Vec<(String, u64)>, VerbError> {
     // An address may have passed to another host.
     let stale_answers = match &cli.command {
-        // It says no for any id while answers are stale.
+        // It says no while answers are stale, and looks the address up again before it says yes.
         Command::Admin(args) if matches!(args.verb, AdminVerb::CanStop(_)) => StaleAnswers::Accept,
         Command::Admin(args) => stale::answers_of(&args.verb),
         _ => StaleAnswers::Refuse,
@@ -186,20 +186,28 @@ pub(crate) async fn host_ids(cli: &Cli, addresses: Vec<String>) -> Result<Vec<(S
     let calls = connect::responsive_operator(connect)
         .await?
         .with_stale_answers(stale_answers);
-    let (cluster, members) = tokio::try_join!(calls.status(), calls.hosts())
-        .map_err(connect::failed(connect, "godwit admin hosts"))?;
     let mut ids = Vec::new();
     for address in addresses {
-        let mut matching = members.hosts.iter().filter(|host| host.address == address);
-        let id = match (matching.next(), matching.next()) {
-            (Some(host), None) => host.host_id,
-            (Some(_), Some(_)) => return Err(VerbError::AmbiguousHost(address)),
-            (None, _) => match status_of(&calls, &address).await {
-                Ok(status) if status.cluster_id == cluster.cluster_id => status.host_id,
-                _ => return Err(VerbError::NoHostAt(address)),
-            },
-        };
+        let id = host_id_at(&calls, connect, &address).await?;
         ids.push((address, id));
     }
     Ok(ids)
+}
+
+pub(super) async fn host_id_at(
+    calls: &AdminClient,
+    connect: &ConnectArgs,
+    address: &str,
+) -> Result<u64, VerbError> {
+    let (cluster, members) = tokio::try_join!(calls.status(), calls.hosts())
+        .map_err(connect::failed(connect, "godwit admin hosts"))?;
+    let mut matching = members.hosts.iter().filter(|host| host.address == address);
+    match (matching.next(), matching.next()) {
+        (Some(host), None) => Ok(host.host_id),
+        (Some(_), Some(_)) => Err(VerbError::AmbiguousHost(address.to_owned())),
+        (None, _) => match status_of(calls, address).await {
+            Ok(status) if status.cluster_id == cluster.cluster_id => Ok(status.host_id),
+            _ => Err(VerbError::NoHostAt(address.to_owned())),
+        },
+    }
 }

@@ -170,6 +170,27 @@ async fn without_a_quorum_can_stop_says_no_for_an_address_too() {
 }
 
 #[tokio::test]
+async fn can_stop_judges_the_host_that_has_the_address_now() {
+    let hosts = |addresses: [&str; 2]| HostsReply {
+        hosts: Vec::from_iter((4..).zip(addresses).map(|(host_id, address)| HostStatus {
+            host_id,
+            address: address.into(),
+            ..HostStatus::default()
+        })),
+    };
+    let host = ScriptedHost::start([
+        ("Status", current(())),
+        ("Hosts", stale(hosts(["127.0.0.1:1", "127.0.0.1:2"]))),
+        ("Hosts", current(hosts(["127.0.0.1:2", "127.0.0.1:1"]))),
+        ("Shards", current(ShardsReply::default())),
+    ])
+    .await;
+    let (_, stop, errors) = host.run("admin can-stop 127.0.0.1:1 --json").await;
+    let stop: Value = serde_json::from_str(&stop).expect(&errors);
+    assert_eq!(stop["host_id"], 5, "{stop}");
+}
+
+#[tokio::test]
 async fn without_a_quorum_commands_display_but_give_no_verdict() {
     let hosts = HostsReply {
         hosts: vec![host_4("open")],

@@ -25,7 +25,7 @@ const NAMES_MAX: usize = 10;
 impl Operator<'_> {
     pub(in crate::verbs) async fn can_stop(&self, args: &CanStopArgs) -> Result<Report, VerbError> {
         let deadline = Instant::now() + Duration::from_secs(args.timeout);
-        let host = match args.host {
+        let mut host = match args.host {
             Some(host) => host,
             None => {
                 // A host knows its own id without a quorum.
@@ -37,7 +37,14 @@ impl Operator<'_> {
             }
         };
         loop {
-            let groups = self.groups_that_need(host).await;
+            let groups = async {
+                // The address may have passed to another host, unknown to a stale answer.
+                if let Some(address) = &args.address {
+                    host = probe::host_id_at(&self.calls, self.connect, address).await?;
+                }
+                self.groups_that_need(host).await
+            }
+            .await;
             let is_final = match &groups {
                 Ok(groups) => self.stay_small(groups).await,
                 Err(VerbError::Stale { .. }) => false,
