@@ -38,5 +38,5 @@ pub use env::{Env, Executor, Job, Program, Training};
 pub use models::forecast::{PolicyError, forecaster, guarded, plan_costs, plan_options, slow_average};
 pub use models::{PhasedForecaster, TrainingSchedule, record_of};
 pub use node::{BadAddress, Discrepancy, Hosts, LocalFacts, PlacementLog, Report, WindowStore};
-pub use partitioner::{AffinityGain, MERGE_PROPOSAL_LIFE_MS, middle_key};
+pub use partitioner::{AffinityGain, HomeSearches, MERGE_PROPOSAL_LIFE_MS, middle_key};
 pub use rebalancer::{BalanceError, Outlook};

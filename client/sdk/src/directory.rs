@@ -1,4 +1,5 @@
-//! The collections as this client knows them. They come with every shard map, so a lookup costs no request.
+//! The collections and the confined keys as this client knows them. They come with every shard map, so a
+//! lookup costs no request.
 
 use std::sync::Arc;
 
@@ -6,28 +7,49 @@ use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::error::{End, Failure};
-use crate::proto::{CollectionRoute, OwnShardRoute, ShardMapReply};
+use crate::operation::KeyRange;
+use crate::proto::{CollectionRoute, KeyRun, OwnShardRoute, ShardMapReply};
 use crate::retry::Backoff;
 use crate::seam::within;
 
-/// The version of the newest map, and its collections.
+/// What the newest map says beside its routes.
 #[derive(Default)]
-pub(crate) struct Directory(watch::Sender<(u64, Vec<Arc<CollectionRoute>>)>);
+pub(crate) struct Directory(watch::Sender<Known>);
+
+#[derive(Default)]
+struct Known {
+    version: u64,
+    collections: Vec<Arc<CollectionRoute>>,
+    /// In key order.
+    confined: Vec<KeyRun>,
+}
 
 impl Directory {
     /// Reads a shard map of this client's own cluster.
     pub(crate) fn record(&self, map: &ShardMapReply) {
-        self.0.send_modify(|(version, collections)| {
-            if map.version > *version {
-                *version = map.version;
-                *collections = map.collections.iter().cloned().map(Arc::new).collect();
+        self.0.send_modify(|known| {
+            // Rules and the caller's rights change what one version shows.
+            if map.version >= known.version {
+                *known = Known {
+                    version: map.version,
+                    collections: map.collections.iter().cloned().map(Arc::new).collect(),
+                    confined: map.confined.clone(),
+                };
             }
         });
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<Arc<CollectionRoute>> {
-        let (_, collections) = &*self.0.borrow();
+        let collections = &self.0.borrow().collections;
         collections.iter().find(|route| route.name == name).cloned()
+    }
+
+    /// The range of [`ShardMapReply::confined`] that has `key`.
+    pub(crate) fn confined_around(&self, key: &[u8]) -> Option<KeyRange> {
+        let confined = &self.0.borrow().confined;
+        let before = &confined[..confined.partition_point(|run| *run.start <= *key)];
+        let KeyRun { start, end } = before.last()?.clone();
+        Some(KeyRange { start, end }).filter(|range| range.contains(key))
     }
 }
 
@@ -58,7 +80,7 @@ impl Client {
     /// The collections in the cached shard map. Sends no request.
     #[must_use]
     pub fn collection_names(&self) -> Vec<String> {
-        let (_, collections) = &*self.cluster.directory.0.borrow();
+        let collections = &self.cluster.directory.0.borrow().collections;
         collections.iter().map(|route| route.name.clone()).collect()
     }
 

@@ -65,10 +65,14 @@ impl Operation {
         }
     }
 
-    /// A key of a transaction, or the end of a range, that lies outside the shard.
+    /// A key of a transaction, the end of a range, or the anchor of a commit, that lies outside the shard.
     pub(crate) fn key_elsewhere(&self, shard: &Shard) -> Option<Bytes> {
-        let Self::Mutation(mutation::Op::Transaction(transaction)) = self else {
-            return None;
+        let transaction = match self {
+            Self::Mutation(mutation::Op::Transaction(transaction)) => transaction,
+            Self::Mutation(mutation::Op::Step(step)) => {
+                return anchor_of_commit(step).filter(|anchor| *anchor < shard.start);
+            }
+            _ => return None,
         };
         let before_end = |key: &Bytes| shard.end.is_empty() || *key < shard.end;
         let holds = |key: &&Bytes| **key >= shard.start && before_end(key);
@@ -128,19 +132,32 @@ impl Operation {
             }),
             Self::Mutation(op) => {
                 let sequence = sequence.expect("a mutation is identified before it is sent");
+                let mut op = op.clone();
+                if let mutation::Op::Step(step) = &mut op
+                    && let Some(anchor) = anchor_of_commit(step)
+                {
+                    step.key = anchor;
+                }
                 encode_mutation(Mutation {
                     session: sequence.session,
                     sequence: sequence.number,
                     low_water: sequence.low_water(),
                     request_id: request_id.clone(),
                     r#gen: shard.generation,
-                    op: Some(op.clone()),
+                    op: Some(op),
                     trace: trace.map(TraceContext::to_bytes).unwrap_or_default(),
                     entity: entity.cloned(),
                 })
             }
         }
     }
+}
+
+/// A commit is routed by the key whose shard keeps its request id. Its anchor can be an earlier key of that
+/// shard.
+fn anchor_of_commit(step: &proto::TxnStep) -> Option<Bytes> {
+    let is_commit = matches!(step.kind, Some(txn_step::Kind::Commit(_)));
+    step.id.as_ref().filter(|_| is_commit).map(|id| id.anchor.clone())
 }
 
 /// The nearer of two ends of a range, of which an empty one is infinitely far.
@@ -169,4 +186,37 @@ pub(crate) fn open_session(session: u64, range_version: u64) -> request::Op {
 
 fn encode_mutation(mutation: Mutation) -> request::Op {
     request::Op::Mutation(mutation.encode_to_vec().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise its request id could stay in a shard where no retry looks for it.
+    #[test]
+    fn a_commit_is_not_sent_once_a_split_parts_its_anchor_from_its_key() {
+        let commit = Operation::Mutation(mutation::Op::Step(Box::new(proto::TxnStep {
+            id: Some(proto::TxnId {
+                anchor: "eu/".into(),
+                ..proto::TxnId::default()
+            }),
+            key: "eu/zoe".into(),
+            gate: 0,
+            kind: Some(txn_step::Kind::Commit(proto::TxnCommit::default())),
+        })));
+        let from = |start: &'static str| Shard {
+            id: 1,
+            start: start.into(),
+            end: "eu0".into(),
+            generation: 1,
+            home: None,
+            replicas: Vec::new(),
+            near: None,
+            lease_reads: false,
+            holder: None,
+        };
+        assert_eq!(commit.key(), b"eu/zoe");
+        assert_eq!(commit.key_elsewhere(&from("eu/")), None);
+        assert_eq!(commit.key_elsewhere(&from("eu/m")), Some("eu/".into()));
+    }
 }

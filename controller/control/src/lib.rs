@@ -3,6 +3,7 @@
 //! [`proto`] is the protocol between hosts: polls, orders and their replies. The [`profiler`] counts accesses on each
 //! host, and defines the reports that the controller merges. Neither knows a host or the controller.
 
+pub mod confined;
 pub mod inventory;
 pub mod profiler;
 pub mod reminder;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use client::Client;
 use client::entity::{EntityError, Location};
 use futures_util::future::join_all;
+use godwit_control::confined::Confined;
 use placement::{CollectionChange, OwnShard, OwnShardChange, Placement};
 use tokio::time::sleep;
 
@@ -128,10 +129,11 @@ impl Collections {
     }
 }
 
-/// The collections that can have an entity with a shard of its own.
+/// The collections whose entities can get a shard of their own. A record would tell every host a confined id.
 fn moving_collections(state: &Placement) -> Vec<String> {
-    let collections = state.collections().iter();
-    let regional = collections.filter(|(_, slots)| slots.len() > 1);
+    let (collections, confined) = (state.collections().iter(), Confined::of(state));
+    let is_confined = |name: &str| confined.contains(format!("{name}/").as_bytes());
+    let regional = collections.filter(|(name, slots)| slots.len() > 1 && !is_confined(name));
     regional.map(|(name, _)| name.to_owned()).collect()
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::entity::{Collection, EntityError};
+use godwit_control::confined::Confined;
 use placement::{Era, Lineage, Placement};
 use tokio::time::sleep;
 
@@ -69,8 +70,10 @@ impl Collections {
         let collection = client.collection(name)?;
         loop {
             let checked = collection.check(&start).await?;
+            let is_confined = Confined::of(&self.term.state()).contains(format!("{name}/").as_bytes());
             for (id, _) in checked.mismatches {
-                progress.repair(&collection, name, &id).await?;
+                let logged = (!is_confined).then_some(id.as_str());
+                progress.repair(&collection, name, &id, logged).await?;
             }
             progress.next.insert(name.to_owned(), checked.next.clone());
             let Some(next) = checked.next else { return Ok(()) };
@@ -80,16 +83,25 @@ impl Collections {
 }
 
 impl Progress {
-    async fn repair(&mut self, collection: &Collection, name: &str, id: &str) -> Result<(), EntityError> {
+    /// `logged` is the id, unless that must stay out of this host's log. The description of a repair can name
+    /// it too.
+    async fn repair(
+        &mut self,
+        collection: &Collection,
+        name: &str,
+        id: &str,
+        logged: Option<&str>,
+    ) -> Result<(), EntityError> {
         match collection.repair(id).await {
             Ok(repairs) => {
                 for repair in repairs {
-                    tracing::warn!(collection = name, id, %repair, "repaired an entity after a forced recovery");
+                    let told = logged.map_or(repair.mismatch.name().to_owned(), |_| repair.to_string());
+                    tracing::warn!(collection = name, id = logged, repair = %told, "repaired an entity after a forced recovery");
                     *self.repaired.entry(repair.mismatch.name()).or_default() += 1;
                 }
             }
             Err(EntityError::Write(error @ client::MutationError::TooLarge { .. })) => {
-                tracing::error!(collection = name, id, %error, "a surplus copy of an entity cannot be set aside");
+                tracing::error!(collection = name, id = logged, %error, "a surplus copy of an entity cannot be set aside");
                 self.unrepaired += 1;
             }
             Err(error) => return Err(error),

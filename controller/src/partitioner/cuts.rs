@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::proto::ScatteredKeys;
+use godwit_control::confined::Confined;
 use godwit_control::profiler::{ClusterWindow, KeySample};
 use godwit_control::sync::lock_unpoisoned as lock;
 use ml::partition::{
@@ -92,13 +93,16 @@ impl Partitioner {
                 seen.map(|seen| seen.keys.clone()).collect(),
             )
         };
-        let loads = self.loads.clone();
-        let review = self
-            .term
-            .env()
-            .blocking
-            .run(move || reviewer.review(&mut lock(&loads), samples))
-            .await;
+        let (loads, confined) = (self.loads.clone(), Confined::of(&self.term.state()));
+        let reviewing = move || {
+            let mut loads = lock(&loads);
+            let ranges = reviewer.shards.iter().map(|(range, _)| range);
+            for range in ranges.filter(|range| confined.contains(&range.start)) {
+                loads.forget_names(range);
+            }
+            reviewer.review(&mut loads, samples)
+        };
+        let review = self.term.env().blocking.run(reviewing).await;
         self.queue_cuts(review.cuts);
         self.note_needless(review.needless);
         *lock(&self.affinity_gain) = review.gain;

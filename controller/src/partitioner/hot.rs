@@ -7,14 +7,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use client::proto::HotShard;
-use godwit_control::profiler::{HOT_SHARDS_MAX, KeySample, SampledAccess};
+use godwit_control::profiler::HOT_SHARDS_MAX;
 use godwit_control::sync::lock_unpoisoned as lock;
 use placement::planner::quorum::Traffic;
-use placement::{HostId, KeyRange, Origin, Placement, Shard, ShardId, SplitCause, Splitting};
+use placement::{HostId, KeyRange, Origin, Placement, Shard, ShardId, SplitCause};
 
 use super::Partitioner;
-use super::cuts::{Cut, SAMPLED_MIN};
-use super::hot_cuts::{Verdict, shortest, spare_transactions, useful_cuts};
+use super::cut_search::{CutOrder, CutOrders, CutSearch, Found, HotReplies};
+use super::cuts::Cut;
+use super::hot_cuts::Verdict;
 use crate::config::ShardsConfig;
 
 const BUSY_PER_S: u64 = 2_500;
@@ -41,9 +42,8 @@ pub(super) struct HotShards(BTreeMap<ShardId, Candidate>);
 
 struct Candidate {
     home: HostId,
-    range: KeyRange,
-    earlier: Vec<SampledAccess>,
-    later: Vec<SampledAccess>,
+    order: CutOrder,
+    search: CutSearch,
     verdict: Verdict,
 }
 
@@ -54,81 +54,73 @@ struct Need {
     reason: String,
 }
 
-impl HotShards {
-    fn on(&self, host: HostId) -> Vec<u64> {
-        let own = self.0.iter().filter(|(_, candidate)| candidate.home == host);
-        own.map(|(id, _)| id.0).take(HOT_SHARDS_MAX).collect()
-    }
-}
-
 impl Candidate {
-    fn new(home: HostId, range: KeyRange) -> Self {
+    fn new(home: HostId, range: KeyRange, need: &Need) -> Self {
         Self {
             home,
-            range,
-            earlier: Vec::new(),
-            later: Vec::new(),
+            order: CutOrder {
+                range,
+                parts: need.parts,
+                exceeds_limit: need.exceeds_limit,
+            },
+            search: CutSearch::default(),
             verdict: Verdict::Sampling,
         }
     }
 
-    /// Adds a sample. Returns the cuts once there are two that are large enough.
-    fn advance(&mut self, sample: KeySample, need: &Need, splitting: &Splitting) -> Vec<Cut> {
-        let own = sample
-            .accesses
-            .into_iter()
-            .filter(|access| self.range.contains(&access.key));
-        self.later.extend(own);
-        if self.later.len() < SAMPLED_MIN {
-            return Vec::new();
-        }
-        self.later.sort();
-        let first = std::mem::replace(&mut self.earlier, std::mem::take(&mut self.later));
-        if first.is_empty() {
-            return Vec::new();
-        }
-        let samples = [&first[..], &self.earlier];
-        let mut found = useful_cuts(samples, need.parts, splitting)
-            .map(|keys| Vec::from_iter(keys.into_iter().map(|at| shortest(samples, at))));
-        if !need.exceeds_limit {
-            found = found.and_then(|keys| spare_transactions(&self.earlier, keys));
-        }
+    /// Takes the result of a search, and returns its cuts.
+    fn conclude(&mut self, found: Found, reason: &str) -> Vec<Cut> {
         self.verdict = found.as_ref().err().copied().unwrap_or(Verdict::Splitting);
         let mut keys = found.unwrap_or_default();
         // The median first, in case that `shards.count_max` leaves no room for all.
         let middle = keys.len() / 2;
         keys.rotate_left(middle);
-        let cut = |at: &[u8]| Cut {
-            at: at.to_vec(),
+        let cut = |at| Cut {
+            at,
             cause: SplitCause::Load,
-            reason: need.reason.clone(),
+            reason: reason.to_owned(),
         };
         keys.into_iter().map(cut).collect()
     }
 }
 
 impl Partitioner {
-    /// The shards whose keys `host` should sample.
-    pub(crate) fn shards_to_sample(&self, host: HostId) -> Vec<u64> {
-        lock(&self.hot).on(host)
+    /// The shards whose keys `host` should sample, and the encoded orders for those that it cuts itself.
+    pub(crate) fn shards_to_sample(&self, host: HostId) -> (Vec<u64>, Vec<u8>) {
+        let hot = lock(&self.hot);
+        let own = hot.0.iter().filter(|(_, candidate)| candidate.home == host);
+        let shards = BTreeMap::from_iter(own.map(|(id, it)| (*id, it.order.clone())).take(HOT_SHARDS_MAX));
+        if shards.is_empty() {
+            return Default::default();
+        }
+        let (ids, splitting) = (
+            shards.keys().map(|id| id.0).collect(),
+            self.term.state().splitting().clone(),
+        );
+        (
+            ids,
+            serde_json::to_vec(&CutOrders { splitting, shards }).unwrap_or_default(),
+        )
     }
 
-    /// Takes in one poll's samples, queues the cuts that are due, and publishes the verdicts.
-    pub(crate) fn split_hot(&self, mut samples: BTreeMap<ShardId, KeySample>) {
+    /// Takes in one poll's replies, queues the cuts that are due, and publishes the verdicts.
+    pub(crate) fn split_hot(&self, mut replies: HotReplies) {
         let mut hot = lock(&self.hot);
         let splitting = self.term.state().splitting().clone();
         let (mut before, mut cuts, mut listed) = (std::mem::take(&mut hot.0), Vec::new(), Vec::new());
-        for (id, fresh, need) in self.hot_shards() {
-            let verdict = need.map(|need| {
-                let known = before
-                    .remove(&id)
-                    .filter(|it| (it.home, &it.range) == (fresh.home, &fresh.range));
-                let sample = samples
-                    .remove(&id)
-                    .filter(|_| known.is_some())
-                    .unwrap_or_default();
-                let candidate = hot.0.entry(id).or_insert(known.unwrap_or(fresh));
-                cuts.extend(candidate.advance(sample, &need, &splitting));
+        for (id, judged) in self.hot_shards() {
+            let verdict = judged.map(|(fresh, reason)| {
+                let candidate = hot.0.entry(id).or_insert(fresh);
+                if let Some(known) = before.remove(&id)
+                    && (known.home, &known.order.range) == (candidate.home, &candidate.order.range)
+                {
+                    (candidate.search, candidate.verdict) = (known.search, known.verdict);
+                    let sample = replies.samples.remove(&id).unwrap_or_default();
+                    let here = candidate.search.advance(sample, &candidate.order, &splitting);
+                    if let Some(found) = replies.found.remove(&id).or(here) {
+                        cuts.extend(candidate.conclude(found, &reason));
+                    }
+                }
                 candidate.verdict
             });
             let (Ok(verdict) | Err(verdict)) = verdict;
@@ -146,8 +138,9 @@ impl Partitioner {
         }
     }
 
-    /// The shards of busy hosts that have load for two parts, the hottest first.
-    fn hot_shards(&self) -> Vec<(ShardId, Candidate, Result<Need, Verdict>)> {
+    /// The shards of busy hosts that have load for two parts, the hottest first, each with the reason for its
+    /// cuts.
+    fn hot_shards(&self) -> Vec<(ShardId, Result<(Candidate, String), Verdict>)> {
         let (config, traffic) = (&self.term.config().shards, self.observer.traffic());
         let (may_split, may_spread) = (self.term.may_propose(Origin::Balance), self.term.may_spread());
         let state = self.term.state();
@@ -174,7 +167,10 @@ impl Partitioner {
                 Ok(_) if !has_room => Err(Verdict::ShardCap),
                 need => need,
             };
-            (shard.id, Candidate::new(home, shard.range.clone()), need)
+            (
+                shard.id,
+                need.map(|need| (Candidate::new(home, shard.range.clone(), &need), need.reason)),
+            )
         });
         judged.collect()
     }

@@ -6,6 +6,7 @@
 use godwit_control::profiler::SampledAccess;
 use ml::partition::{KeyAccess, separator, sparing_transactions};
 use placement::Splitting;
+use serde::{Deserialize, Serialize};
 
 /// How much the share of the accesses below a cut may differ between the samples.
 const DRIFT_MAX: f64 = 0.15;
@@ -13,7 +14,7 @@ const DRIFT_MAX: f64 = 0.15;
 const ONE_KEY_MAX: f64 = 0.75;
 
 /// What becomes of a hot shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Verdict {
     Sampling,
     Splitting,

@@ -90,6 +90,17 @@ impl RecentAccesses {
         self.sort();
     }
 
+    /// Replaces the keys in `range` by its first, as homes do with those that they sample once it is
+    /// confined.
+    pub(super) fn forget_names(&mut self, range: &KeyRange) {
+        let first = self.kept.partition_point(|kept| kept.access.key < range.start);
+        let count = self.slice(range).len();
+        for Kept { access, .. } in &mut self.kept[first..first + count] {
+            access.key.clone_from(&range.start);
+            access.span = None;
+        }
+    }
+
     /// Windows observed so far.
     pub(super) fn windows(&self) -> u64 {
         self.windows

@@ -2,6 +2,7 @@
 //!
 //! `cuts` reviews each window's sample in `loads`, and `hot` the rates between windows. Both feed the queue of `splits`.
 
+mod cut_search;
 mod cuts;
 mod hot;
 mod hot_cuts;
@@ -11,11 +12,16 @@ mod merges;
 mod oversized;
 mod splits;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+
+use placement::ShardId;
 
 use crate::migrator::Migrator;
 use crate::observer::Observer;
 use crate::term::Term;
+pub use cut_search::HomeSearches;
+pub(crate) use cut_search::HotReplies;
 pub use cuts::AffinityGain;
 pub(crate) use hot::busy_per_s;
 pub use merges::MERGE_PROPOSAL_LIFE_MS;
@@ -33,6 +39,8 @@ pub(crate) struct Partitioner {
     splits: Arc<Mutex<splits::SplitQueue>>,
     /// Take it after `splits`.
     large_splits: Arc<Mutex<large_splits::LargeSplits>>,
+    /// When the home of a confined shard last found no key to split it at.
+    indivisible_ms: Arc<Mutex<BTreeMap<ShardId, u64>>>,
     needless: Arc<Mutex<merges::Needless>>,
     affinity_gain: Arc<Mutex<Option<AffinityGain>>>,
 }
@@ -47,6 +55,7 @@ impl Partitioner {
             loads: Arc::default(),
             splits: Arc::default(),
             large_splits: Arc::default(),
+            indivisible_ms: Arc::default(),
             needless: Arc::default(),
             affinity_gain: Arc::default(),
         }

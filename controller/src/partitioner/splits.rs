@@ -10,6 +10,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
+use godwit_control::confined::Confined;
 use godwit_control::proto::MiddleKeyRequest;
 use godwit_control::reminder::Reminder;
 use godwit_control::sync::lock_unpoisoned as lock;
@@ -26,6 +27,9 @@ use super::oversized::{self, Measured};
 use crate::node::Hosts;
 
 const MIDDLE_KEY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a confined shard without a middle key leaves its place in the rounds to others. It may be all one
+/// entity.
+const INDIVISIBLE_MS: u64 = 60_000;
 /// A proposal that could not start after this long is rejected.
 const PROPOSAL_LIFE_MS: u64 = 60_000;
 /// A key is dropped if it has waited this long: the evidence is stale.
@@ -150,10 +154,12 @@ impl Partitioner {
         };
         let mut queue = lock(&self.splits);
         queue.prune(&state, now_ms);
-        // Entities get their locality by moving between slots.
+        // Entities get their locality by moving between slots. A cut among confined keys rests on names from
+        // before the rule.
+        let confined = Confined::of(&state);
         cuts.retain(|cut| {
             !matches!(cut.cause, SplitCause::Affinity | SplitCause::Model)
-                || state.collections().owner_of(&cut.at).is_none()
+                || state.collections().owner_of(&cut.at).is_none() && !confined.contains(&cut.at)
         });
         // A shard that waits for its splits is judged again in every window, with slightly different keys.
         cuts.retain(|cut| {
@@ -296,11 +302,22 @@ impl Partitioner {
                     cause: SplitCause::Size,
                     reason,
                 }]),
+                Ok(Some(_)) => self.note_indivisible(shard),
                 Err(status) if failures.is_due("middle key", self.term.uptime()) => {
                     tracing::warn!(%shard, %home, error = status.message(), "a large shard is not split: the search for its middle key failed")
                 }
-                Ok(_) | Err(_) => {}
+                Ok(None) | Err(_) => {}
             }
+        }
+    }
+
+    fn note_indivisible(&self, shard: ShardId) {
+        let state = self.term.state();
+        if state
+            .shard(shard)
+            .is_some_and(|it| Confined::of(&state).overlaps(&it.range))
+        {
+            lock(&self.indivisible_ms).insert(shard, self.term.now_ms());
         }
     }
 
@@ -327,7 +344,12 @@ impl Partitioner {
             .native_shards()
             .partition(|shard| queue.has_size_cut(&shard.range) || is_dividing(&state, shard));
         let lowest_bytes_max = self.term.config().shards.lowest_bytes_max();
-        let candidates = others.into_iter().filter_map(|shard| {
+        let mut indivisible = lock(&self.indivisible_ms);
+        indivisible.retain(|_, at_ms| self.term.now_ms() < *at_ms + INDIVISIBLE_MS);
+        let others = others
+            .into_iter()
+            .filter(|shard| !indivisible.contains_key(&shard.id));
+        let candidates = others.filter_map(|shard| {
             let (bytes, index_bytes) = (
                 *sizes.get(&shard.id)?,
                 indexes.get(&shard.id).copied().unwrap_or(0),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use client::Traffic;
 use client::proto::RegionBytes;
 use futures_util::future::join_all;
-use godwit_control::profiler::{ClusterWindow, KeySample};
+use godwit_control::profiler::ClusterWindow;
 use godwit_control::proto::{AccessTotal, AccessTotalsReply, AccessTotalsRequest};
 use godwit_control::sync::lock_unpoisoned as lock;
 use placement::planner::leases::Served;
@@ -26,6 +26,7 @@ use super::{Rebalancer, gains};
 use crate::collections::Deserted;
 use crate::config::{PolicyName, follows_windows};
 use crate::models::forecast;
+use crate::partitioner::HotReplies;
 
 /// Short windows shorten the interval, so that a reaction falls into the window whose load caused it.
 const ROUNDS_PER_WINDOW_MIN: u64 = 4;
@@ -150,7 +151,7 @@ struct Poll {
     served: Vec<Polled>,
     /// The real time that each host's counts cover. It is longer after a missed poll.
     spans_ms: BTreeMap<HostId, u64>,
-    samples: BTreeMap<ShardId, KeySample>,
+    samples: HotReplies,
     deserted: Deserted,
     traffic: Traffic,
 }
@@ -385,8 +386,7 @@ impl Rebalancer {
                 poll.traffic.merge(&reported.since(&earlier));
             }
             poll.deserted.insert(host, reply.deserted_slots);
-            let samples = serde_json::from_slice::<Vec<(ShardId, KeySample)>>(&reply.samples);
-            poll.samples.extend(samples.unwrap_or_default());
+            poll.samples.add(&reply.samples, &reply.cuts);
         }
         poll
     }
@@ -396,12 +396,13 @@ impl Rebalancer {
         &self,
         host: HostId,
         address: &str,
-        sample_shards: Vec<u64>,
+        (sample_shards, cut_orders): (Vec<u64>, Vec<u8>),
     ) -> Option<AccessTotalsReply> {
         let request = AccessTotalsRequest {
             cluster_id: self.term.hosts().cluster_id()?,
             to_host: host.0,
             sample_shards,
+            cut_orders: cut_orders.into(),
         };
         let mut control = self.term.hosts().control(address).ok()?;
         // A host that takes longer has its accesses counted in a later round.

@@ -23,6 +23,7 @@ mod compat;
 mod compat_entities;
 mod compat_folds;
 mod compat_shares;
+mod confined_names;
 mod confinement;
 mod console;
 mod continuous;

@@ -47,7 +47,8 @@ impl std::fmt::Display for Moved {
             Self::Pinned => "the entity is pinned",
             Self::TooLarge => {
                 "the entity is too large to move by a copy, and cannot get a shard of its own: 256 entities \
-                 have one (see `godwit collection list`), or the upgrade is unfinished"
+                 have one (see `godwit collection list`), its collection is confined to regions, or the upgrade \
+                 is unfinished"
             }
         })
     }

@@ -19,6 +19,7 @@ use super::revisions::{Revisions, Wait};
 use super::spans::{RangeMap, between, pieces, reads_by_shard, single, written_by};
 use super::tx::Attempt;
 use crate::append::{PendingKey, keys_of};
+use crate::cluster::Cluster;
 use crate::entity::{StagedCopy, carry_request_ids};
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
@@ -125,13 +126,13 @@ pub(super) fn commit(
         let budget = marked.as_ref().unwrap_or(budget);
         let cluster = &budget.client.cluster;
         let table = cluster.routes.table();
-        let id = TxnId {
+        let mut id = TxnId {
             fence: cluster.coordinator.fence(table.shard_of(&anchor)),
             nonce: [cluster.shared.random(), cluster.shared.random()]
                 .map(u64::to_be_bytes)
                 .concat()
                 .into(),
-            anchor,
+            anchor: anchor.clone(),
             owner: 0,
         };
         let anchor_shard = table.shard_of(&id.anchor).id;
@@ -155,10 +156,22 @@ pub(super) fn commit(
             .cloned()
             .map(|KeyRange { start, end }| KeyRun { start, end })
             .collect();
+        let public_anchor = || public_anchor(cluster, table.shard_of(&anchor), &anchor, &parts);
+        id.anchor = public_anchor();
         let mut renewal = Renewal::begin(cluster, &id, ranges.iter().map(|it| it.start.clone()).collect());
         let mut prepared = Prepared::new(&budget.client, &id, ranges);
-        let preparing = prepare(budget, &id, gate, parts.into_values().collect(), &mut done);
-        let is_prepared = renewal.during(preparing).await?;
+        let preparing = prepare(budget, &id, gate, parts.values().collect(), &mut done);
+        let is_prepared = match renewal.during(preparing).await {
+            // The caller may have lost the right to that key, and still have it to its own.
+            Err(failure) if matches!(failure.end, End::Refused(Refusal::Denied)) && id.anchor != anchor => {
+                drop(Box::pin(budget.caller().refresh_map()).await);
+                if public_anchor() == id.anchor {
+                    return Err(failure);
+                }
+                false
+            }
+            outcome => outcome?,
+        };
         let mut staged = None;
         if let Some(copy) = terms.staged.filter(|_| is_prepared) {
             let (marked, read) = renewal.during(copy.complete(budget)).await?;
@@ -189,7 +202,7 @@ pub(super) fn commit(
         });
         // Seeded bug B54: the client aborts while its commit is open.
         prepared.may_abort = seeded_bug::is_on("B54");
-        let committing = budget.send_as(step(&id, &id.anchor, gate, kind), request_id);
+        let committing = budget.send_as(step(&id, &anchor, gate, kind), request_id);
         let answer = match renewal.during(committing).await {
             Ok(answer) => answer,
             Err(failure) => {
@@ -202,8 +215,7 @@ pub(super) fn commit(
                 done.revisions.applied = Some(prepared.finish(terms.wait));
                 done.append_number = result.append_number;
                 done.add(&own, result);
-                done.revisions
-                    .note_commit(id.anchor.clone(), own, answer.revision);
+                done.revisions.note_commit(anchor.clone(), own, answer.revision);
                 drop(renewal);
                 let keys = keys_of(budget, appends, done.append_number).await?;
                 for (pending, key) in pending_keys.iter().zip(&keys) {
@@ -217,7 +229,7 @@ pub(super) fn commit(
                 cluster.coordinator.learn(&answer.shard, result.fence);
                 (done.succeeded, done.results) = (result.succeeded, None);
                 done.append_number = result.append_number;
-                done.revisions = Revisions::of_duplicate(&id.anchor, answer.revision);
+                done.revisions = Revisions::of_duplicate(&anchor, answer.revision);
                 Ok((result.status() == StepStatus::Duplicate).then_some(done))
             }
             _ => Err(Failure::misanswered()),
@@ -225,24 +237,34 @@ pub(super) fn commit(
     })
 }
 
+/// The anchor that the `others` get to see. For a confined key that is a boundary in its `shard`, which every
+/// host knows.
+fn public_anchor(cluster: &Cluster, shard: &Shard, key: &Bytes, others: &BTreeMap<u64, TxnPart>) -> Bytes {
+    let leaves = |confined: &KeyRange| others.values().any(|part| !confined.contains(&hull(part).start));
+    match cluster.directory.confined_around(key).filter(leaves) {
+        Some(confined) => anchor_in(&confined).max(shard.start.clone()),
+        None => key.clone(),
+    }
+}
+
 /// Whether all parts are prepared.
 async fn prepare(
     budget: &Budget,
     id: &TxnId,
     gate: u64,
-    parts: Vec<TxnPart>,
+    parts: Vec<&TxnPart>,
     done: &mut Committed,
 ) -> Result<bool, Failure> {
     let calls = parts
         .iter()
-        .map(|part| budget.send(step(id, &hull(part).start, gate, Kind::Prepare(part.clone()))));
+        .map(|&part| budget.send(step(id, &hull(part).start, gate, Kind::Prepare(part.clone()))));
     let calls = Vec::from_iter(calls);
     for (answer, part) in join_all(calls).await.into_iter().zip(parts) {
         if let Ok(answer) = &answer {
-            done.revisions.note_prepare(&part, answer);
+            done.revisions.note_prepare(part, answer);
         }
         match answer.map(|answer| answer.result) {
-            Ok(reply::Result::Transaction(result)) => done.add(&part, result),
+            Ok(reply::Result::Transaction(result)) => done.add(part, result),
             Err(failure) if !failure.is_outcome_unknown() => return Err(failure),
             // Whatever became of a prepare, nothing takes effect without the commit.
             Err(failure) if budget.left().is_zero() => {

@@ -8,7 +8,7 @@
 //! The log is a sample, never the truth: when the disk fails, the buffer is dropped, the caller is told,
 //! and the next write begins a new file.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,6 +19,8 @@ use storage::disk::{BlockFile, Disk, OpenMode};
 
 const NAME_PREFIX: &str = "access-";
 const NAME_SUFFIX: &str = ".csv";
+/// The position of `data_id` among the [`COLUMNS`].
+const KEY_COLUMN: usize = 2;
 const FILES_PER_CAP: u64 = 8;
 /// Clients choose their user and origin. A longer one is cut, or its line could be too long to read.
 const NAME_BYTES_MAX: usize = 1_024;
@@ -138,7 +140,53 @@ impl AccessLog {
         self.buffer.clear();
         self.open = None;
         self.closed.clear();
-        remove_access_log_files(&*self.disk, &self.dir)
+        let files = access_log_files(&*self.disk, &self.dir)?;
+        files
+            .iter()
+            .try_for_each(|path| self.disk.remove(path).map_err(|source| failed(path, source)))
+    }
+
+    /// Writes the buffer and ends the open file. Returns all files, which get no further entries.
+    pub fn seal(&mut self) -> Result<Vec<PathBuf>, AccessLogFileError> {
+        self.flush()?;
+        self.close();
+        Ok(self.closed.iter().map(|file| file.path.clone()).collect())
+    }
+
+    /// The keys that a sealed file names.
+    pub fn keys(&self, path: &Path) -> Result<BTreeSet<Vec<u8>>, AccessLogFileError> {
+        Ok(keyed_lines(&self.content(path)?).map(|(key, _)| key).collect())
+    }
+
+    /// Rewrites a sealed file without the entries of the keys that are meant, and without a torn end.
+    pub fn remove_keys(
+        &mut self,
+        path: &Path,
+        is_meant: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), AccessLogFileError> {
+        let (content, mut kept) = (self.content(path)?, header().into_bytes());
+        for (_, line) in keyed_lines(&content).filter(|(key, _)| !is_meant(key)) {
+            kept.extend_from_slice(line);
+        }
+        if let Some(file) = self
+            .closed
+            .iter_mut()
+            .find(|file| file.path == path && kept != content)
+        {
+            self.disk
+                .replace(path, &kept)
+                .map_err(|source| failed(path, source))?;
+            file.bytes = kept.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Empty if the file has made room for newer ones.
+    fn content(&self, path: &Path) -> Result<Vec<u8>, AccessLogFileError> {
+        match self.disk.read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            content => content.map_err(|source| failed(path, source)),
+        }
     }
 
     /// Bytes on disk, over all files.
@@ -216,14 +264,6 @@ pub fn access_log_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, Acc
     Ok(paths)
 }
 
-/// Deletes the access log in `dir`.
-pub fn remove_access_log_files(disk: &dyn Disk, dir: &Path) -> Result<(), AccessLogFileError> {
-    let files = access_log_files(disk, dir)?;
-    files
-        .iter()
-        .try_for_each(|path| disk.remove(path).map_err(|source| failed(path, source)))
-}
-
 /// Whether a file is of a host's access log, by its name.
 pub fn is_access_log_file(path: &Path) -> bool {
     number_of(path).is_some()
@@ -288,6 +328,43 @@ pub fn key_text(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
         _ => key.escape_ascii().to_string(),
+    }
+}
+
+/// The lines after the header, each with its key. Damaged ones are left out.
+fn keyed_lines(content: &[u8]) -> impl Iterator<Item = (Vec<u8>, &[u8])> {
+    let whole = &content[..whole_lines(content)];
+    let records = csv::Reader::from_reader(whole).into_byte_records().flatten();
+    records.filter_map(move |record| {
+        let rest = whole.get(usize::try_from(record.position()?.byte()).ok()?..)?;
+        let line = rest.split_inclusive(|byte| *byte == b'\n').next()?;
+        Some((key_of(record.get(KEY_COLUMN)?), line))
+    })
+}
+
+/// The key that [`write_line`] has written as `field`.
+fn key_of(field: &[u8]) -> Vec<u8> {
+    let unquoted = field.strip_prefix(b"'");
+    let text = unquoted
+        .filter(|text| *spreadsheet_text(text) == *field)
+        .unwrap_or(field);
+    let (mut key, mut rest) = (Vec::new(), text);
+    while let Some(&first) = rest.first() {
+        let (byte, length) = match *rest {
+            [b'\\', b'x', high, low, ..] if let Ok(byte) = hex::decode([high, low]) => (byte[0], 4),
+            [b'\\', b'n', ..] => (b'\n', 2),
+            [b'\\', b'r', ..] => (b'\r', 2),
+            [b'\\', b't', ..] => (b'\t', 2),
+            [b'\\', escaped, ..] => (escaped, 2),
+            _ => (first, 1),
+        };
+        key.push(byte);
+        rest = &rest[length..];
+    }
+    // A key that needed no escapes may have backslashes of its own.
+    match key_text(&key).as_bytes() == text {
+        true => key,
+        false => text.to_vec(),
     }
 }
 
@@ -547,5 +624,40 @@ mod tests {
             line.iter().filter(|byte| **byte == b'\n' || **byte == 0).count(),
             1
         );
+    }
+
+    #[test]
+    fn the_entries_of_some_keys_are_removed_however_those_are_written() {
+        let keys: [&[u8]; 7] = [
+            b"plain",
+            b"=sum",
+            b"'=sum",
+            b"a,\"b\"",
+            b" c\\d",
+            b"\xff\n'\\",
+            b"nul\0",
+        ];
+        for removed in keys {
+            let disk = Arc::new(storage::sim_disk::SimDisk::new(1));
+            let options = AccessLogOptions { bytes_max: 1 << 20 };
+            let mut log = AccessLog::open(disk.clone(), Path::new("/access"), options).unwrap();
+            for key in keys {
+                let entry = AccessLogEntry {
+                    timestamp_ms: 1,
+                    user_id: "u".to_owned(),
+                    data_id: key_text(key),
+                    origin: "east".to_owned(),
+                    op: "get".to_owned(),
+                    size: 1,
+                };
+                log.append(&entry).unwrap();
+            }
+            let file = log.seal().unwrap().remove(0);
+            log.remove_keys(&file, |key| key == removed).unwrap();
+            let others = keys.iter().filter(|key| **key != removed).map(|key| key.to_vec());
+            assert_eq!(log.keys(&file).unwrap(), BTreeSet::from_iter(others));
+            assert_eq!(read_access_log_file(&*disk, &file).unwrap().len(), keys.len() - 1);
+            assert_eq!(log.bytes(), disk.read(&file).unwrap().len() as u64);
+        }
     }
 }

@@ -21,9 +21,9 @@ mod top;
 mod totals;
 mod trail;
 mod window_archive;
+mod withholding;
 
 pub use access::{Access, Op, RuleRead};
-pub use access_log::remove_access_log_files;
 pub use access_log::{
     AccessLog, AccessLogFileError, AccessLogOptions, access_log_files, is_access_log_file, key_text,
     open_access_log_file, read_access_log_file,

@@ -2,14 +2,16 @@
 //!
 //! A stream asks for its number once. Clients choose the names, so there is a cap: whoever comes after
 //! it is counted under [`OTHER_ORIGIN`], and a client inventing names costs no memory. A full table drops
-//! the names that a window did not use.
+//! the names that a window did not use. The zones of the cluster's hosts always get a number, so invented
+//! names cannot displace them.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 
 use placement::Zone;
 
-/// Most origins told apart on one host.
+/// Most origins told apart on one host, beside the zones of hosts that come later.
 pub const ORIGINS_MAX: usize = 64;
 
 /// The origin of accesses beyond [`ORIGINS_MAX`] names, and of clients that name none.
@@ -30,6 +32,7 @@ pub(super) struct Origins {
     /// An empty name marks a free number.
     names: RwLock<Vec<Zone>>,
     has_recycled: AtomicBool,
+    host_zones: RwLock<BTreeSet<String>>,
 }
 
 impl Origins {
@@ -37,7 +40,12 @@ impl Origins {
         Origins {
             names: RwLock::new(vec![Zone::from(OTHER_ORIGIN)]),
             has_recycled: AtomicBool::new(false),
+            host_zones: RwLock::default(),
         }
+    }
+
+    pub(super) fn follow_hosts(&self, zones: BTreeSet<String>) {
+        *self.host_zones.write().unwrap_or_else(PoisonError::into_inner) = zones;
     }
 
     pub(super) fn number(&self, name: &str) -> OriginId {
@@ -52,7 +60,8 @@ impl Origins {
             names[free] = Zone::from(name);
             return OriginId(free as u16);
         }
-        if names.len() > ORIGINS_MAX {
+        let host_zones = self.host_zones.read().unwrap_or_else(PoisonError::into_inner);
+        if names.len() > ORIGINS_MAX && !host_zones.contains(name) {
             return OriginId(0);
         }
         names.push(Zone::from(name));
@@ -119,5 +128,21 @@ mod tests {
             Zone::from(OTHER_ORIGIN)
         );
         assert_eq!(origins.number("east"), east);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invented_names_do_not_displace_the_zone_of_a_host() {
+        let origins = Origins::new();
+        origins.follow_hosts(["east".to_owned()].into());
+        for number in 0..2 * ORIGINS_MAX {
+            origins.number(&number.to_string());
+        }
+        let counted_as = |name| origins.name(origins.number(name)).0;
+        assert_eq!([counted_as("east"), counted_as("west")], ["east", OTHER_ORIGIN]);
     }
 }

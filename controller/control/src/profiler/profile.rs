@@ -4,7 +4,7 @@
 //! rarely meet. Closing a window swaps each stripe's counts for empty ones, one stripe after the other:
 //! an access at that very moment lands in the old window or the new, never in both and never in none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -74,6 +74,11 @@ impl Profiler {
     /// The number of an origin, for [`Access::origin`]. Ask once a connection.
     pub fn origin(&self, name: &str) -> OriginId {
         self.origins.number(name)
+    }
+
+    /// Sets the zones of the cluster's hosts, which are told apart however many origins clients invent.
+    pub fn follow_hosts(&self, zones: BTreeSet<String>) {
+        self.origins.follow_hosts(zones);
     }
 
     /// The number of an origin: `cached`, as long as that is known to be valid.

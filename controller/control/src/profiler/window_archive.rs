@@ -4,9 +4,9 @@
 //! A file a window, `window-<number>.json.zst`, written beside its place and renamed, the oldest removed when the whole
 //! would pass the cap. A window is kept as the forecaster saw it. What cannot be read is passed over: a window that is
 //! missing is one in which nothing was seen. A window has one file, and hosts copy each other's files as they are. Only an
-//! erasure changes one, by removing the names of keys.
+//! erasure or a jurisdiction changes one, by removing the names of keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +14,9 @@ use std::sync::Arc;
 use ml::WindowCounts;
 use placement::WindowId;
 use storage::disk::{Disk, OpenMode};
+
+use super::withholding::{remove_keys, withhold};
+use crate::confined::Confined;
 
 const NAME_PREFIX: &str = "window-";
 const NAME_SUFFIX: &str = ".json.zst";
@@ -28,6 +31,7 @@ pub struct WindowArchive {
     files: BTreeMap<WindowId, u64>,
     /// Windows up to this one are kept without keys, even if they arrive after the erasure.
     keyless_through: Option<WindowId>,
+    confined: Confined,
 }
 
 impl WindowArchive {
@@ -51,6 +55,7 @@ impl WindowArchive {
             bytes_max,
             files,
             keyless_through: None,
+            confined: Confined::default(),
         })
     }
 
@@ -77,47 +82,87 @@ impl WindowArchive {
         if self.files.contains_key(&counts.window) {
             return Ok(());
         }
-        let content = match self.refuses_keys(counts.window) {
-            true => encode_keyless(counts.clone())?,
-            false => encode(counts)?,
-        };
-        self.write(counts.window, &content)?;
+        self.write(counts.window, &encode(&self.admitted(counts.clone()))?)?;
         self.make_room()
     }
 
-    /// Stores no more keys of the windows up to `last`, and deletes unfinished files. Returns the windows that are kept.
-    pub fn refuse_keys_through(&mut self, last: WindowId) -> io::Result<Vec<WindowId>> {
+    /// Stores no more keys of the windows up to `last`.
+    pub fn refuse_keys_through(&mut self, last: WindowId) {
         self.keyless_through = self.keyless_through.max(Some(last));
+    }
+
+    /// Stores no more of these names. For the windows that are kept already, call [`Self::withhold`].
+    pub fn confine(&mut self, confined: &Confined) {
+        self.confined.clone_from(confined);
+    }
+
+    /// Deletes the files that a crash has left unfinished.
+    pub fn remove_unfinished(&mut self) -> io::Result<()> {
         for file in self.disk.list(&self.dir)? {
             if file.extension().is_some_and(|it| it == "new") {
                 self.disk.remove(&file)?;
             }
         }
-        Ok(self.files.keys().copied().collect())
+        Ok(())
     }
 
-    /// Rewrites a window without its keys, or deletes it if it is damaged.
-    pub fn remove_keys(&mut self, window: WindowId) -> io::Result<()> {
-        if !self.files.contains_key(&window) {
+    /// The keys that a window names.
+    pub fn keys(&mut self, window: WindowId) -> io::Result<BTreeSet<Vec<u8>>> {
+        let keys = self
+            .read_intact(window)?
+            .map(|counts| counts.keys)
+            .unwrap_or_default();
+        Ok(keys.iter().map(|(_, key)| key.to_vec()).collect())
+    }
+
+    /// Rewrites a window without the keys that are meant.
+    pub fn remove_keys(&mut self, window: WindowId, is_meant: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+        self.rewrite(window, |_, mut counts| {
+            remove_keys(&mut counts.keys, |_, key| is_meant(key));
+            counts
+        })
+    }
+
+    /// Rewrites a window without the confined keys and their touches.
+    pub fn withhold(&mut self, window: WindowId) -> io::Result<()> {
+        self.rewrite(window, Self::admitted)
+    }
+
+    fn rewrite(
+        &mut self,
+        window: WindowId,
+        change: impl FnOnce(&Self, WindowCounts) -> WindowCounts,
+    ) -> io::Result<()> {
+        let Some(counts) = self.read_intact(window)? else {
             return Ok(());
+        };
+        match change(self, counts.clone()) {
+            changed if changed == counts => Ok(()),
+            changed => self.write(window, &encode(&changed)?),
         }
+    }
+
+    /// `None` if the window is gone. A damaged one is deleted, since it may hold any name.
+    fn read_intact(&mut self, window: WindowId) -> io::Result<Option<WindowCounts>> {
         let content = match self.copy_of(window) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             content => content?,
         };
-        match decode(&content) {
-            Ok(counts) if counts.keys.is_empty() => Ok(()),
-            Ok(counts) => self.write(window, &encode_keyless(counts)?),
-            Err(_) => {
-                self.disk.remove(&path_of(&self.dir, window))?;
-                self.files.remove(&window);
-                Ok(())
-            }
+        let counts = decode(&content).ok();
+        if counts.is_none() {
+            self.disk.remove(&path_of(&self.dir, window))?;
+            self.files.remove(&window);
         }
+        Ok(counts)
     }
 
-    fn refuses_keys(&self, window: WindowId) -> bool {
-        Some(window) <= self.keyless_through
+    /// What may be stored of a window.
+    fn admitted(&self, mut counts: WindowCounts) -> WindowCounts {
+        withhold(&mut counts, &self.confined);
+        if Some(counts.window) <= self.keyless_through {
+            counts.keys = ml::TrailKeys::default();
+        }
+        counts
     }
 
     /// A window's file, as [`WindowArchive::keep_copy`] takes it.
@@ -141,9 +186,9 @@ impl WindowArchive {
         if counts.window != window {
             return Err(invalid(format!("it is window {}", counts.window.0)));
         }
-        match self.refuses_keys(window) {
-            true => self.write(window, &encode_keyless(counts)?)?,
-            false => self.write(window, copy)?,
+        match self.admitted(counts.clone()) {
+            admitted if admitted == counts => self.write(window, copy)?,
+            admitted => self.write(window, &encode(&admitted)?)?,
         }
         self.make_room()?;
         Ok(true)
@@ -229,11 +274,6 @@ fn encode(counts: &WindowCounts) -> io::Result<Vec<u8>> {
     zstd::encode_all(serde_json::to_vec(counts)?.as_slice(), ZSTD_LEVEL)
 }
 
-fn encode_keyless(counts: WindowCounts) -> io::Result<Vec<u8>> {
-    let keys = ml::TrailKeys::default();
-    encode(&WindowCounts { keys, ..counts })
-}
-
 fn decode(content: &[u8]) -> io::Result<WindowCounts> {
     Ok(serde_json::from_slice(&zstd::decode_all(content)?)?)
 }
@@ -288,8 +328,10 @@ mod tests {
         let mut archive = WindowArchive::open(disk.clone(), dir, u64::MAX)?;
         archive.keep(&with_key(1))?;
         disk.replace(&dir.join("window-0.json.new"), &encode(&with_key(0))?)?;
-        for window in archive.refuse_keys_through(WindowId(3))? {
-            archive.remove_keys(window)?;
+        archive.refuse_keys_through(WindowId(3));
+        archive.remove_unfinished()?;
+        for window in archive.files().clone().into_keys() {
+            archive.remove_keys(window, |_| true)?;
         }
         archive.keep_copy(WindowId(2), &encode(&with_key(2))?)?;
         archive.keep(&with_key(3))?;

@@ -430,6 +430,7 @@ fn start_upkeep(node: &Node) {
     host.spawn(probes::measure_round_trips(host.clone()));
     host.spawn(crate::upkeep::tenants::sample_tenants(host.clone()));
     host.start_access_log();
+    host.spawn(node.windows.clone().follow_jurisdictions());
     if host.keeps_windows() {
         host.spawn(node.windows.clone().follow_windows());
     }

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use controller::HomeSearches;
 use futures_util::{Stream, StreamExt, stream};
+use godwit_control::confined::Confined;
 use godwit_control::proto::change_members_order::Change;
 use godwit_control::proto::control_server::{Control, ControlServer};
 use godwit_control::proto::{
@@ -53,6 +56,7 @@ pub(crate) struct ControlService {
     eraser: Eraser,
     service: degraded::Service,
     middle_keys: MiddleKeys,
+    cut_searches: Arc<Mutex<HomeSearches>>,
 }
 
 impl ControlService {
@@ -66,6 +70,7 @@ impl ControlService {
             eraser: node.eraser.clone(),
             service: node.service.clone(),
             middle_keys: MiddleKeys::default(),
+            cut_searches: Arc::default(),
         }
     }
 
@@ -535,8 +540,11 @@ impl Control for ControlService {
         self.check_host(order.to_host)?;
         let shards = Vec::from_iter(order.shards.iter().map(|it| (ShardId(it.shard_id), it.r#gen)));
         let shards_left = former_ranges::purge_splits(&self.host, shards).await as u64;
+        // While its map comes from release 0.6, this host cannot learn the jurisdictions.
+        let confined = Confined::decode(&order.confined).filter(|_| self.host.map().confined.is_some());
         Ok(Response::new(godwit_control::proto::PurgeSplitsReply {
             shards_left,
+            has_confined_names: confined.is_some_and(|it| !self.windows.has_withheld(&it)),
         }))
     }
 
@@ -665,13 +673,8 @@ impl Control for ControlService {
         self.check_cluster(&request.cluster_id)?;
         self.check_host(request.to_host)?;
         let host = self.host.clone();
-        let now_ms = self.host.config().profiler.workload_ms(self.host.now_ms());
         // A busy window's report has megabytes, and this thread also sends the heartbeats.
-        let encode = move || {
-            Some(serde_json::to_vec(
-                &host.profiler()?.hand_in(WindowId(request.window), now_ms),
-            ))
-        };
+        let encode = move || Some(serde_json::to_vec(&host.hand_in(WindowId(request.window))?));
         let report = self
             .host
             .blocking(encode)
@@ -705,10 +708,17 @@ impl Control for ControlService {
         });
         let shards = Vec::from_iter(request.sample_shards.into_iter().map(placement::ShardId));
         let samples = self.host.profiler().map(|profiler| profiler.resample(&shards));
-        let samples = serde_json::to_vec(&samples.unwrap_or_default()).unwrap_or_default();
+        let (mut samples, map) = (samples.unwrap_or_default(), self.host.map());
+        let cuts =
+            crate::sync::lock(&self.cut_searches).answer(&request.cut_orders, map.confined(), &mut samples);
+        for (shard, sample) in &mut samples {
+            sample.withhold(|key| map.stand_in(*shard, key));
+        }
+        let samples = serde_json::to_vec(&samples).unwrap_or_default();
         let traffic = self.host.region_traffic().rows();
         Ok(Response::new(AccessTotalsReply {
             samples: samples.into(),
+            cuts: cuts.into(),
             totals: totals.collect(),
             traffic: traffic
                 .iter()

@@ -77,8 +77,15 @@ async fn walk(host: Host, local: LocalShard) -> Found {
         let is_in_slot = slots.iter().any(|slots| key.starts_with(slots.as_bytes()));
         key.iter().take_while(|byte| !is_in_slot || **byte != 0).count()
     };
-    let found = host.blocking(move || local.store.middle_between(&name_len)).await;
-    found
+    let map = host.map();
+    let search = move || {
+        // So a confined entity that fills its shard is not split off.
+        let names_confined_entity = |key: &Bytes| name_len(key) < key.len() && map.confined().contains(key);
+        let found = local.store.middle_between(&name_len);
+        found.map(|key| key.filter(|key| !names_confined_entity(key)))
+    };
+    host.blocking(search)
+        .await
         .map(Option::unwrap_or_default)
         .map_err(|error| Status::internal(format!("the shard's key index cannot be read: {error}")))
 }

@@ -103,15 +103,24 @@ impl Eraser {
                 .wrapping_add(self.host.id().0.wrapping_mul(STAGGER_MS))
                 / PERIOD_MS
         };
-        let mut erased = period();
+        // Apart, since the lookups for the samples can fail on shards that have no replica here.
+        let (mut erased, mut forgotten) = (period(), period());
         loop {
             sleep(SCHEDULE_PAUSE).await;
             let due = period();
-            if due != erased {
-                match self.erase_all().await {
-                    Ok(()) => erased = due,
-                    Err(_) => sleep(RETRY_PAUSE).await,
+            if due != erased && self.erase_all().await.is_ok() {
+                erased = due;
+            }
+            if due != forgotten {
+                match Box::pin(self.windows.forget_deleted_keys()).await {
+                    Ok(()) => forgotten = due,
+                    Err(error) => {
+                        tracing::warn!(%error, "the samples of accesses may still name deleted keys")
+                    }
                 }
+            }
+            if [erased, forgotten] != [due; 2] {
+                sleep(RETRY_PAUSE).await;
             }
         }
     }

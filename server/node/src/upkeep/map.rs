@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use godwit_control::confined::Confined;
 use godwit_control::proto::WatchMapRequest;
 use placement::ShardId;
 
@@ -42,7 +43,9 @@ async fn derive_map(host: &Host, machine: &PlacementMachine) {
     loop {
         changes.borrow_and_update();
         let version = machine.state().version();
-        if version > host.map().version {
+        // A change of the rules leaves the version as it is.
+        let has_other_rules = || host.map().confined != Some(Confined::of(&machine.state()));
+        if version > host.map().version || version == host.map().version && has_other_rules() {
             let map = ShardMap::of(&machine.state());
             let pause = COALESCE_PAUSE + COALESCE_PAUSE_PER_SHARD * map.shards.len() as u32;
             host.set_map(map);

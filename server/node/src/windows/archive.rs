@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use godwit_control::confined::Confined;
 use godwit_control::profiler::WindowArchive;
 use godwit_control::proto::control_client::ControlClient;
 use godwit_control::proto::{CopyWindowsRequest, KeptWindow, ListWindowsRequest, WindowCopy};
@@ -40,6 +41,8 @@ pub(crate) struct Windows {
     pub(super) host: Host,
     archive: Arc<Mutex<Option<WindowArchive>>>,
     copied: Arc<AtomicU64>,
+    /// The names that no sample on this host has any more.
+    pub(super) withheld: Arc<Mutex<Confined>>,
 }
 
 impl Windows {
@@ -48,6 +51,7 @@ impl Windows {
             host,
             archive: Arc::default(),
             copied: Arc::default(),
+            withheld: Arc::default(),
         }
     }
 
@@ -75,6 +79,9 @@ impl Windows {
                     )?)
                 }
             };
+            // Under the lock, so that the pass for a new jurisdiction finds all that was kept under an older
+            // one.
+            archive.confine(host.map().confined());
             work(archive)
         };
         self.host.background(working).await

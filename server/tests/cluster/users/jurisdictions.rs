@@ -22,7 +22,7 @@ async fn in_regions(regions: &[&'static str]) -> (Cluster, Shell) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_other_host_has_the_keys_or_values_of_a_confined_collection() {
+async fn no_other_host_has_the_ids_keys_or_values_of_a_confined_collection() {
     let (cluster, sh) = in_regions(&["us", "ap", "eu-west", "eu-west", "eu-north"]).await;
     sh.expect(
         1,
@@ -37,12 +37,12 @@ async fn no_other_host_has_the_keys_or_values_of_a_confined_collection() {
     sh.run("g collection create users-eu --regions eu-west,eu-north");
     let abroad = Shell::new(&cluster.addresses()[..1]);
     abroad.run(
-        "for n in $(seq 12); do g kv --origin z1 --entity users-eu/u$n put secret-key secret-value; done
-         for n in $(seq 12); do g kv --origin z1 --entity users-eu/u$n get secret-key; sleep 0.2; done
-         g collection move users-eu/u1 eu-west; g collection move users-eu/u1 eu-north",
+        "for n in $(seq 12); do g kv --origin z1 --entity users-eu/secret-id$n put secret-key secret-value; done
+         for n in $(seq 12); do g kv --origin z1 --entity users-eu/secret-id$n get secret-key; sleep 0.2; done
+         g collection move users-eu/secret-id1 eu-west; g collection move users-eu/secret-id1 eu-north",
     );
     // Either shard can be the one that commits.
-    let own = r#"{"entity": "users-eu/u2", "put": "secret-key", "value": "secret-value"}"#;
+    let own = r#"{"entity": "users-eu/secret-id2", "put": "secret-key", "value": "secret-value"}"#;
     for key in ["a", "z"] {
         let plain = format!(r#"{{"put": "{key}", "value": "index"}}"#);
         for actions in [format!("{own}, {plain}"), format!("{plain}, {own}")] {
@@ -52,10 +52,20 @@ async fn no_other_host_has_the_keys_or_values_of_a_confined_collection() {
     abroad.expect(
         1,
         "no open slot in region",
-        "g collection move users-eu/u1 us || exit 1",
+        "g collection move users-eu/secret-id1 us || exit 1",
+    );
+    // A shard of its own would begin at its id.
+    let client = cluster.client().await;
+    let large = client
+        .entity("users-eu", "secret-id1")
+        .unwrap()
+        .copying_at_most(0);
+    assert_eq!(
+        large.move_to("eu-west").await,
+        Ok(client::entity::Moved::TooLarge)
     );
     for host in 0..5 {
-        for text in ["secret-key", "secret-value"] {
+        for text in ["secret-id", "secret-key", "secret-value"] {
             let files = files_with(&cluster, host, text);
             assert_eq!(files.is_empty(), host < 2, "host {host}, {text}: {files:?}");
         }

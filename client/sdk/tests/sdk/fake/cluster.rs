@@ -328,6 +328,7 @@ impl FakeCluster {
         shards.sort_by(|a, b| a.start.cmp(&b.start));
         ShardMapReply {
             collections: Vec::new(),
+            confined: Vec::new(),
             cluster_id: CLUSTER_ID.into(),
             version: state.version,
             shards,

@@ -9,7 +9,7 @@ use tokio::sync::futures::Notified;
 use super::{Move, Notice};
 use crate::host::Host;
 
-/// Marks the requests of the mover and of admin calls, which are not counted as accesses.
+/// Marks the requests of the mover, of erasures and of admin calls, which are not counted as accesses.
 pub(crate) const MOVER_USER: &str = "godwit-mover";
 
 /// A host's queued moves.

@@ -12,7 +12,6 @@ use client::entity::layout;
 use client::proto::Code;
 use godwit_control::profiler::{
     Access, AccessLog, AccessLogFileError, AccessLogOptions, AccessSampler, Op, OriginId, RuleRead, key_text,
-    remove_access_log_files,
 };
 use ml::AccessLogEntry;
 use placement::ShardId;
@@ -53,15 +52,17 @@ pub(crate) struct AccessSamples {
     dropped: AtomicU64,
 }
 
-/// What the writer is asked to do. One queue for both, so that no earlier sample is written after a clearing.
+/// What the writer is asked to do. One queue for both, so that no earlier sample is written after an edit.
 enum Order {
     Append(AccessLogEntry),
-    Clear(oneshot::Sender<Result<(), AccessLogFileError>>),
+    Edit(Box<dyn FnOnce(&mut AccessLog) + Send>),
 }
 
 impl AccessSamples {
-    fn offer(&self, access: AccessOf<'_>, at_ms: u64) {
-        if access.is_keyspace || !self.sampler.pick() {
+    fn offer(&self, host: &Host, access: AccessOf<'_>, at_ms: u64) {
+        // A host outside a new jurisdiction serves its keys until their shard has left.
+        let is_barred = || host.map().confined().bars(access.key, &host.region());
+        if access.is_keyspace || !self.sampler.pick() || is_barred() {
             return;
         }
         let entry = AccessLogEntry {
@@ -99,10 +100,13 @@ impl Host {
             0 => self.config().profiler.workload_ms(self.now_ms()),
             given => given,
         };
+        if access.user == MOVER_USER {
+            return;
+        }
         let mut entity_at_ms = None;
         if self.has_collections() && !access.is_keyspace {
-            // Their writes would make a slot look as if it were used from the region that they run in.
-            if access.user == MOVER_USER || access.user.starts_with(client::Client::RESTORE_USER) {
+            // Its writes would make a slot look as if it were used from the region that it runs in.
+            if access.user.starts_with(client::Client::RESTORE_USER) {
                 return;
             }
             self.record_entity_access(&access, *entity_at_ms.insert(at_ms()));
@@ -128,7 +132,7 @@ impl Host {
             at_ms,
         });
         if let Some(samples) = self.shared.profiling.access_samples.get() {
-            samples.offer(access, at_ms);
+            samples.offer(self, access, at_ms);
         }
     }
 
@@ -142,20 +146,28 @@ impl Host {
         self.folder().retraining()
     }
 
-    /// Deletes the access log, also one that an earlier run has written.
-    pub(crate) async fn clear_access_log(&self) -> io::Result<()> {
+    /// Works on the access log, also on one that only an earlier run has written. Without any, it returns the
+    /// default.
+    pub(crate) async fn with_access_log<T: Default + Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut AccessLog) -> Result<T, AccessLogFileError> + Send + 'static,
+    ) -> io::Result<T> {
         let Some(samples) = self.shared.profiling.access_samples.get() else {
             let (disk, folder) = (self.disk(), self.folder().access_log());
-            let removing = move || match disk.exists(&folder)? {
-                true => remove_access_log_files(&*disk, &folder).map_err(io::Error::other),
-                false => Ok(()),
+            let working = move || {
+                if !disk.exists(&folder)? {
+                    return Ok(T::default());
+                }
+                let log = AccessLog::open(disk, &folder, AccessLogOptions { bytes_max: u64::MAX });
+                log.and_then(|mut log| work(&mut log)).map_err(io::Error::other)
             };
-            return self.background(removing).await;
+            return self.background(working).await;
         };
-        let (done, cleared) = oneshot::channel();
+        let (done, outcome) = oneshot::channel();
+        let edit = move |log: &mut AccessLog| drop(done.send(work(log)));
         // If the writer has stopped, `done` is dropped.
-        drop(samples.entries.send(Order::Clear(done)).await);
-        cleared.await.map_err(io::Error::other)?.map_err(io::Error::other)
+        drop(samples.entries.send(Order::Edit(Box::new(edit))).await);
+        outcome.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
     /// Opens the access log and starts its writer. Without a log the host serves all the same.
@@ -206,7 +218,7 @@ async fn write_samples(host: Host, mut log: AccessLog, mut queue: mpsc::Receiver
                 for order in entries {
                     match order {
                         Order::Append(entry) => written = written.and_then(|()| log.append(&entry)),
-                        Order::Clear(done) => drop(done.send(log.clear())),
+                        Order::Edit(edit) => edit(&mut log),
                     }
                 }
                 let written = written.and_then(|()| log.flush());

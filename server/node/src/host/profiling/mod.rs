@@ -2,9 +2,10 @@
 
 pub(super) mod accesses;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
-use godwit_control::profiler::Profiler;
+use godwit_control::profiler::{Profiler, WindowReport};
+use placement::{Region, WindowId};
 
 use super::Host;
 
@@ -25,6 +26,30 @@ impl Host {
     pub(crate) fn start_profiler(&self, seed: u64) {
         let profiler = &self.shared.profiling.profiler;
         profiler.get_or_init(|| Profiler::new(self.id(), seed));
+        self.follow_host_zones();
+    }
+
+    /// Call after each new map.
+    pub(in crate::host) fn follow_host_zones(&self) {
+        if let Some(profiler) = self.profiler() {
+            profiler.follow_hosts(self.map().hosts.values().map(|host| host.zone.clone()).collect());
+        }
+    }
+
+    /// The report of a window that is over, without the names of confined keys: the controller may be in any
+    /// region.
+    pub(crate) fn hand_in(&self, window: WindowId) -> Option<Arc<WindowReport>> {
+        let now_ms = self.config().profiler.workload_ms(self.now_ms());
+        let (mut report, map) = (self.profiler()?.hand_in(window, now_ms), self.map());
+        if !map.confined().is_empty() {
+            Arc::make_mut(&mut report).withhold(|shard, key| map.stand_in(shard, key));
+        }
+        Some(report)
+    }
+
+    /// The region that jurisdictions judge this host by.
+    pub(crate) fn region(&self) -> Region {
+        Region(self.config().region.clone())
     }
 
     /// Whether this host keeps windows. Those that are driven from outside are no history.

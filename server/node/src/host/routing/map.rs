@@ -6,10 +6,11 @@
 //! of that restore.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use client::proto::{CollectionRoute, HostAddress, OwnShardRoute, ShardMapReply, ShardRoute, SlotRoute};
+use godwit_control::confined::Confined;
 use godwit_control::proto::{KeyspaceUpdate, MapUpdate, PlacementMember};
 use placement::{HostId, Placement, ReplicaId, ShardId};
 use prost::Message;
@@ -50,6 +51,9 @@ pub struct ShardMap {
     pub restores: placement::Restores,
     /// The limits that were changed since `init`. The SDK does not get them.
     pub data_limits: placement::DataLimits,
+    /// Read it through [`Self::confined`]. `None` if the map comes from a host of release 0.6. It can change
+    /// within a version.
+    pub confined: Option<Confined>,
     /// Every host that was not removed.
     pub hosts: BTreeMap<HostId, MapHost>,
     /// The voters and learners of the placement group.
@@ -89,6 +93,7 @@ impl ShardMap {
             mover_choices: placement.mover_choices().clone(),
             restores: placement.restores().clone(),
             data_limits: placement.data_limits().clone(),
+            confined: Some(Confined::of(placement)),
             decommissioned: gone.into_iter().map(|host| host.id).collect(),
             hosts: hosts
                 .into_iter()
@@ -117,6 +122,25 @@ impl ShardMap {
     fn in_key_order(mut self) -> Self {
         self.shards.sort_by(|a, b| a.start.cmp(&b.start));
         self
+    }
+
+    /// The keys whose names some host must not learn.
+    pub fn confined(&self) -> &Confined {
+        static NOTHING: LazyLock<Confined> = LazyLock::new(Confined::default);
+        self.confined.as_ref().unwrap_or(&NOTHING)
+    }
+
+    /// What other hosts may learn in place of a key that `shard` has served, if that key is confined.
+    pub(crate) fn stand_in(&self, shard: ShardId, key: &[u8]) -> Option<Vec<u8>> {
+        match self.keyspaces.contains_key(&shard) {
+            true => self.confined().has_keyspace(shard).then(Vec::new),
+            false if self.confined().contains(key) => Some(
+                self.shard_of(key)
+                    .map(|route| route.start.to_vec())
+                    .unwrap_or_default(),
+            ),
+            false => None,
+        }
     }
 
     /// The shard that holds a key.
@@ -204,6 +228,12 @@ impl ShardMap {
                 0 => Default::default(),
                 _ => serde_json::to_vec(&self.data_limits).unwrap_or_default().into(),
             },
+            confined: self
+                .confined
+                .as_ref()
+                .map(Confined::encode)
+                .unwrap_or_default()
+                .into(),
             placement: self.placement.iter().map(member).collect(),
             keyspaces: self.keyspaces.values().map(KeyspaceRoute::update).collect(),
             decommissioned: self.decommissioned.iter().map(|host| host.0).collect(),
@@ -233,6 +263,7 @@ impl ShardMap {
             mover_choices: serde_json::from_slice(&update.mover_choices).unwrap_or_default(),
             restores: serde_json::from_slice(&update.restores).unwrap_or_default(),
             data_limits: serde_json::from_slice(&update.data_limits).unwrap_or_default(),
+            confined: Confined::decode(&update.confined),
             keyspaces: update
                 .keyspaces
                 .into_iter()
@@ -317,6 +348,7 @@ impl ShardMap {
         self.hosts == other.hosts
             && self.collections == other.collections
             && self.restores == other.restores
+            && self.confined == other.confined
             && self.placement == other.placement
             && self.decommissioned == other.decommissioned
             && self.keyspace_settings().eq(other.keyspace_settings())
@@ -362,6 +394,7 @@ impl Host {
         self.shared.routing.note_restores(&map);
         self.shared.routing.map.send_replace(Arc::new(map));
         self.follow_collections();
+        self.follow_host_zones();
         if self.map().collections != known.collections {
             self.shared.routing.collection_changes.send_replace(());
         }
@@ -446,6 +479,7 @@ mod tests {
             decommissioned: BTreeSet::from([HostId(2)]),
             collections: vec![collection_route(&Placement::default(), ("users", &[]))],
             is_mover_paused: true,
+            confined: Some(Confined::default()),
             restores: placement::Restores {
                 map_version: 2,
                 ..Default::default()

@@ -71,6 +71,7 @@ impl ShardMap {
                 .map(|position| self.shards[position].clone())
                 .collect(),
             hosts: self.hosts.keys().filter_map(|host| self.address(*host)).collect(),
+            confined: Vec::new(),
         }
     }
 }

@@ -92,7 +92,8 @@ impl AdminService {
             .and_then(|route| route.own_shard(id))
             .filter(|own| own.slot == slot);
         let own_shards: usize = map.collections.iter().map(|route| route.own_shards.len()).sum();
-        let may_get_shard = own.is_some() || own_shards < OWN_SHARDS_MAX;
+        let is_confined = map.confined().contains(&layout::locator_prefix(collection));
+        let may_get_shard = own.is_some() || own_shards < OWN_SHARDS_MAX && !is_confined;
         let is_on_its_way = own.map_or(region_slot != slot, |own| {
             own.on_its_way || own.region_slot != region_slot
         });

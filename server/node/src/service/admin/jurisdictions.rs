@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use client::proto::{ConfinementReply, SetPrefixRuleRequest};
 use futures_util::future::join_all;
-use godwit_control::proto::{PurgeSplitsOrder, RangeVersion};
-use placement::{Command, Confinement, HostId, PrefixRule, Region, RulesChange, Scope, ShardId};
+use godwit_control::confined::Confined;
+use godwit_control::proto::{PurgeSplitsOrder, PurgeSplitsReply, RangeVersion};
+use placement::{
+    Command, Confinement, HostId, HostState, Placement, PrefixRule, Region, RulesChange, Scope, ShardId,
+};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -73,25 +76,39 @@ impl AdminService {
             Ok(Confinement::Pending(shards, delay)) => {
                 (reply.shards_left, reply.waits_for) = (shards as u64, delay.to_string());
             }
-            Ok(Confinement::Placed(purges)) => {
+            Ok(Confinement::Placed(mut purges)) => {
+                let (confined, outside) = self.look(hosts_outside)?;
+                for host in outside {
+                    purges.entry(host).or_default();
+                }
                 let orders = purges
                     .iter()
-                    .map(|(host, shards)| self.purge_splits(*host, shards));
-                for ((host, shards), left) in purges.iter().zip(join_all(Vec::from_iter(orders)).await) {
-                    let left = left.unwrap_or(shards.len() as u64);
-                    if left > reply.shards_left {
-                        reply.shards_left = left;
+                    .map(|(host, shards)| self.purge_splits(*host, shards, &confined));
+                for ((host, shards), answer) in purges.iter().zip(join_all(Vec::from_iter(orders)).await) {
+                    let answer = answer.unwrap_or(PurgeSplitsReply {
+                        shards_left: shards.len() as u64,
+                        has_confined_names: true,
+                    });
+                    if answer.shards_left > reply.shards_left {
+                        reply.shards_left = answer.shards_left;
                         reply.waits_for = format!("host {} to purge its logs from before a split", host.0);
+                    } else if answer.has_confined_names && reply.waits_for.is_empty() {
+                        reply.waits_for = format!("host {} to remove the keys from its samples", host.0);
                     }
                 }
-                reply.holds = reply.shards_left == 0;
+                reply.holds = reply.waits_for.is_empty();
             }
         }
         Ok(reply)
     }
 
-    /// Returns how many of the shards the host has yet to purge.
-    async fn purge_splits(&self, host: HostId, shards: &[(ShardId, u64)]) -> Result<u64, Status> {
+    /// Returns what the host has yet to do.
+    async fn purge_splits(
+        &self,
+        host: HostId,
+        shards: &[(ShardId, u64)],
+        confined: &Confined,
+    ) -> Result<PurgeSplitsReply, Status> {
         let address = self.look(|state| Some(state.host(host)?.address.clone()))?;
         let control = self.host.channels().control(&address.unwrap_or_default());
         let mut control = control.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -100,11 +117,23 @@ impl AdminService {
             cluster_id: self.host.cluster_id().unwrap_or_default(),
             to_host: host.0,
             shards: shards.iter().map(version).collect(),
+            confined: confined.encode().into(),
         };
         let reply = timeout(ANSWER_TIMEOUT, control.purge_splits(order)).await;
         let reply = reply.map_err(|_| Status::unavailable("it does not answer"))??;
-        Ok(reply.into_inner().shards_left)
+        Ok(reply.into_inner())
     }
+}
+
+/// What is confined, and the hosts that are up and must not know some of it.
+fn hosts_outside(state: &Placement) -> (Confined, Vec<HostId>) {
+    let confined = Confined::of(state);
+    let up = state.hosts().values().filter(|host| host.state == HostState::Up);
+    let outside = Vec::from_iter(
+        up.filter(|host| confined.bars_any(&host.region))
+            .map(|host| host.id),
+    );
+    (confined, outside)
 }
 
 /// Why a command that has recorded a rule does not succeed, or an empty text.

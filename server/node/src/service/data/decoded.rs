@@ -9,7 +9,8 @@ use prost::Message;
 use storage::shard::command::{Mutation, Operation, Put};
 use storage::shard::intents::{Step, StepKind};
 
-/// The encoded mutation is what goes into the log. Change it only through [`Self::amend`] and [`Self::change_puts`].
+/// The encoded mutation is what goes into the log. Change it only through [`Self::amend`] and
+/// [`Self::change`].
 #[derive(Clone)]
 pub(crate) struct Decoded {
     pub(super) request: Request,
@@ -67,14 +68,20 @@ impl Decoded {
         }
     }
 
-    /// Encodes the mutation anew, since an amendment cannot reach into a list.
-    pub(super) fn change_puts(&mut self, change: impl FnMut(&mut Put)) {
-        if let Some(mutation) = &mut self.mutation
-            && let Some(operation) = &mut mutation.operation
-        {
-            operation.change_puts(change);
+    /// Encodes the mutation anew, since an amendment can neither reach into a list nor remove a field.
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut Mutation)) {
+        if let Some(mutation) = &mut self.mutation {
+            change(mutation);
             self.request.op = Some(Op::Mutation(mutation.encode_to_vec().into()));
         }
+    }
+
+    pub(super) fn change_puts(&mut self, change: impl FnMut(&mut Put)) {
+        self.change(|mutation| {
+            if let Some(operation) = &mut mutation.operation {
+                operation.change_puts(change);
+            }
+        });
     }
 
     /// The memory of the mutation's lists, which its frame's size does not show.

@@ -31,10 +31,14 @@ pub(super) async fn reserve(
     let map = host.map();
     let count: usize = map.collections.iter().map(|route| route.own_shards.len()).sum();
     let mut routes = map.collections.iter();
-    if count >= OWN_SHARDS_MAX
-        && !routes.any(|route| route.name == collection && route.own_shard(&id).is_some())
-    {
+    let is_new = !routes.any(|route| route.name == collection && route.own_shard(&id).is_some());
+    if is_new && count >= OWN_SHARDS_MAX {
         return Ok(CollectionError::TooManyOwnShards.to_string());
+    }
+    if is_new && map.confined().contains(&locator) {
+        return Ok(
+            "its shard's boundaries would show its id to hosts outside the collection's regions".to_owned(),
+        );
     }
     let client = host.connect_client(LOOKUP_DEADLINE).await.map_err(unavailable)?;
     let entity = client.entity(&collection, &id);
