@@ -17,6 +17,7 @@ mod names;
 mod relays;
 mod restores;
 mod returning;
+mod shard_map;
 mod support;
 mod tenants;
 mod transactions;

@@ -12,6 +12,7 @@ pub(super) mod explain;
 pub(super) mod hosts;
 mod jurisdictions;
 pub(super) mod limits;
+mod masking;
 pub(super) mod models;
 pub(super) mod overview;
 mod recover;

@@ -13,6 +13,7 @@ use godwit_control::profiler::Profiler;
 use placement::{EventKind, KeyRange, Migration, MigrationState, Origin, Placement, REACTIVE_POLICY};
 use tonic::{Request, Response, Status};
 
+use super::masking::viewer_of;
 use super::rpc::{AdminService, history_event, migration_status, shard_status};
 use super::{hosts, models, rules, trust};
 
@@ -36,6 +37,7 @@ impl Overview for AdminService {
         let local = self.host.placement();
         let local =
             local.ok_or_else(|| Status::unavailable("this host has no replica of the placement group"))?;
+        let actor = viewer_of(&request);
         let confirmation = tokio::time::timeout(QUORUM_TIMEOUT, local.group.read_index_here());
         let (confirmation, progress) = tokio::join!(confirmation, self.progress(request));
         let status = Admin::status(self, Request::new(StatusRequest {})).await?;
@@ -61,6 +63,7 @@ impl Overview for AdminService {
             progress.add_to(status);
         }
         view.shards.sort_by(|a, b| a.start.cmp(&b.start));
+        self.mask_shards(&actor, &mut view.shards);
         Ok(Response::new(view))
     }
 

@@ -35,6 +35,7 @@ use tonic::{Request, Response, Status};
 use super::explain;
 use super::hosts;
 use super::limits;
+use super::masking::viewer_of;
 use super::models;
 use super::replica_states;
 use super::trust;
@@ -42,6 +43,7 @@ use super::windows;
 use crate::host::{Host, MESSAGE_BYTES_MAX, ProposeFailure, ShardMap};
 use crate::membership::{Membership, version_of_joiner};
 use crate::replicas::Replicas;
+use crate::security::Actor;
 use crate::service::carry_out;
 use crate::upkeep::alarms::Alarms;
 use crate::upkeep::scrub::{Pace, Scrubber};
@@ -375,22 +377,11 @@ impl Admin for AdminService {
     }
 
     async fn shards(&self, request: Request<ShardsRequest>) -> Result<Response<ShardsReply>, Status> {
-        answer_or_forward!(self, request, shards);
-        let request = request.into_inner();
-        let shards = self.look(|state| {
-            let shards = state.shards().values().filter(|shard| match request.shard_id {
-                _ if request.placement_group => shard.id == ShardId::PLACEMENT,
-                // Callers rely on this list to divide the key space.
-                0 => shard.id != ShardId::PLACEMENT && shard.keyspace.is_none(),
-                id => shard.id.0 == id,
-            });
-            shards.map(|shard| shard_status(state, shard)).collect()
-        })?;
-        let keyspaces = match request == ShardsRequest::default() {
-            true => self.look(super::overview::keyspaces)?,
-            false => Vec::new(),
-        };
-        Ok(Response::new(ShardsReply { shards, keyspaces }))
+        let actor = Actor::of(request.extensions());
+        let mut response = self.list_shards(request).await?;
+        // Here, since the host that a call is passed on to sees a host calling.
+        self.mask_shards(&actor, &mut response.get_mut().shards);
+        Ok(response)
     }
 
     async fn replica_states(
@@ -411,11 +402,10 @@ impl Admin for AdminService {
     }
 
     async fn usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageReply>, Status> {
-        Ok(Response::new(crate::service::usage::usage(
-            &self.host,
-            &self.alarms,
-            request.into_inner(),
-        )))
+        let actor = viewer_of(&request);
+        let mut usage = crate::service::usage::usage(&self.host, &self.alarms, request.into_inner());
+        self.mask_alarms(&actor, &mut usage.alarms);
+        Ok(Response::new(usage))
     }
 
     async fn load(&self, _request: Request<LoadRequest>) -> Result<Response<LoadReply>, Status> {
@@ -863,6 +853,25 @@ fn balance_status(error: BalanceError) -> Status {
 }
 
 impl AdminService {
+    async fn list_shards(&self, request: Request<ShardsRequest>) -> Result<Response<ShardsReply>, Status> {
+        answer_or_forward!(self, request, shards);
+        let request = request.into_inner();
+        let shards = self.look(|state| {
+            let shards = state.shards().values().filter(|shard| match request.shard_id {
+                _ if request.placement_group => shard.id == ShardId::PLACEMENT,
+                // Callers rely on this list to divide the key space.
+                0 => shard.id != ShardId::PLACEMENT && shard.keyspace.is_none(),
+                id => shard.id.0 == id,
+            });
+            shards.map(|shard| shard_status(state, shard)).collect()
+        })?;
+        let keyspaces = match request == ShardsRequest::default() {
+            true => self.look(super::overview::keyspaces)?,
+            false => Vec::new(),
+        };
+        Ok(Response::new(ShardsReply { shards, keyspaces }))
+    }
+
     /// The map with the host that has just joined in it.
     fn newest_map(&self) -> ShardMap {
         match self.host.placement() {

@@ -15,10 +15,13 @@ use storage::shard::command::Operation;
 use super::contention::{self, Contention};
 use super::decoded::Decoded;
 use super::lane::Lane;
+use super::map_view::is_misrouted;
 use super::queues::{Lanes, turns_at_home};
 use super::reads::{applied_snapshot, read_in_turn};
 use super::spread::Part;
-use super::{appends, claims, closure, deletions, entry_limits, holder_reads, markers, reply, stale};
+use super::{
+    appends, claims, closure, confinement, deletions, entry_limits, holder_reads, markers, reply, stale,
+};
 use crate::host::{Growth, Host, LocalShard, adds_data};
 
 /// Runs a part's guards in their order and queues what passes; the answers go where the part says.
@@ -42,6 +45,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     deletions::count_ranges(host, local, &mut part);
     markers::group_request_ids(&mut part);
     appends::bind_receipts(&mut part);
+    confinement::withhold_names(host, local, &mut part);
     refuse_when_full(host, local, &mut part);
     Contention::admit(host, local, part);
 }
@@ -57,7 +61,10 @@ fn redirect(host: &Host, part: Part) {
 
 fn refuse_outdated(host: &Host, local: &LocalShard, part: &mut Part) {
     let (generation, is_frozen) = (local.store.generation(), local.store.is_frozen());
-    if let Some(outdated) = part.split_off(|request| request.r#gen != generation || is_frozen) {
+    let is_outdated = |request: &Decoded| {
+        request.r#gen != generation || is_frozen || is_misrouted(request, || local.store.range().end)
+    };
+    if let Some(outdated) = part.split_off(is_outdated) {
         stale::refuse(host, local, outdated);
     }
 }

@@ -18,8 +18,9 @@ use storage::shard::intents::{Step, StepKind};
 use super::claims::{self, Subject};
 use super::contention::Reader;
 use super::decoded::Decoded;
+use super::map_view::MapView;
 use super::reply;
-use crate::host::Host;
+use crate::host::{Host, ShardMap};
 use crate::security::Verb::{self, Read, Write};
 use crate::security::{Actor, Denied, Security, User};
 
@@ -27,7 +28,7 @@ use crate::security::{Actor, Denied, Security, User};
 pub(super) const REQUEST_NAME_BYTES: usize = 16;
 
 /// One caller's rights, looked up once for a frame of requests.
-pub(super) struct Guard<'a> {
+pub(in crate::service) struct Guard<'a> {
     host: &'a Host,
     security: &'a Security,
     actor: &'a Actor,
@@ -36,7 +37,7 @@ pub(super) struct Guard<'a> {
 }
 
 impl<'a> Guard<'a> {
-    pub(super) fn new(host: &'a Host, actor: &'a Actor) -> Self {
+    pub(in crate::service) fn new(host: &'a Host, actor: &'a Actor) -> Self {
         let rights = host.security().rights();
         Self {
             host,
@@ -83,11 +84,25 @@ impl<'a> Guard<'a> {
         claims::naming_advice(&self.host.map().collections, start, end)
     }
 
-    /// Withholds a lease's status if it names a key that the caller may not read.
-    pub(super) fn screen(&self, reply: Reply) -> Reply {
-        let Some(Answer::Lease(lease)) = &reply.result else {
-            return reply;
+    /// What the caller may see of `map`.
+    pub(in crate::service) fn view(&self, map: Arc<ShardMap>) -> MapView {
+        let mut granted = self.readable();
+        granted.add(&self.writable());
+        MapView::new(map, &granted)
+    }
+
+    /// Hides the boundaries in a reply, and withholds a lease's status if it names a key that the caller may
+    /// not read.
+    pub(super) fn screen(&self, mut reply: Reply) -> Reply {
+        let lease = match &mut reply.result {
+            Some(Answer::Lease(lease)) => lease,
+            Some(Answer::Error(error)) if !error.routes.is_empty() => {
+                error.routes = self.view(self.host.map()).encoded_routes(error.routes.clone());
+                return reply;
+            }
+            _ => return reply,
         };
+        self.view(self.host.map()).raise(&mut lease.key);
         let is_readable = self
             .permissions
             .as_ref()
@@ -126,6 +141,15 @@ impl<'a> Guard<'a> {
         match &self.permissions {
             _ if self.mode < Mode::Require => KeySet::all(),
             Ok(permissions) => permissions.read.clone(),
+            Err(_) => KeySet::default(),
+        }
+    }
+
+    /// The keys that the caller can write in the present mode.
+    pub(super) fn writable(&self) -> KeySet {
+        match &self.permissions {
+            _ if self.mode < Mode::Require => KeySet::all(),
+            Ok(permissions) => permissions.write.clone(),
             Err(_) => KeySet::default(),
         }
     }

@@ -11,6 +11,8 @@ use client::proto::{
 use godwit_http::budget::{Account, Stage};
 use tonic::{Request, Response, Status};
 
+use super::authorize::Guard;
+use super::confinement::anchor_ranges;
 use super::gets::GetQueues;
 use super::reply;
 use super::spread::{Caller, deadline_of};
@@ -142,16 +144,23 @@ impl Kv for KvService {
 
     async fn shard_map(&self, request: Request<ShardMapRequest>) -> Result<Response<ShardMapReply>, Status> {
         check_cluster(&self.host, &Hello::default())?;
+        let (actor, map) = (Actor::of(request.extensions()), self.host.map());
+        let guard = Guard::new(&self.host, &actor);
+        let (view, known_version) = (guard.view(map.clone()), request.get_ref().known_version);
         let since = request.metadata().get(MAP_SINCE_HEADER);
-        if let Some(version) = since.and_then(|since| since.to_str().ok()?.parse::<u64>().ok()) {
-            let mut response = self.with_versions(self.host.map().changes_since(version));
-            response.metadata_mut().insert(MAP_SINCE_HEADER, version.into());
-            return Ok(response);
+        let since = since.and_then(|since| since.to_str().ok()?.parse::<u64>().ok());
+        let sender = (HOST_ID_HEADER, self.host.id().0);
+        let (mut reply, (header, value)) = match since {
+            _ if view.hides_boundaries() => (view.whole(known_version), sender),
+            Some(version) => (map.changes_since(version), (MAP_SINCE_HEADER, version)),
+            None => (map.reply(known_version), sender),
+        };
+        view.hide_own_shards(&mut reply);
+        if !reply.hosts.is_empty() {
+            reply.confined = anchor_ranges(&map, &guard.writable());
         }
-        let mut response = self.with_versions(self.host.map().reply(request.into_inner().known_version));
-        response
-            .metadata_mut()
-            .insert(HOST_ID_HEADER, self.host.id().0.into());
+        let mut response = self.with_versions(reply);
+        response.metadata_mut().insert(header, value.into());
         Ok(response)
     }
 }

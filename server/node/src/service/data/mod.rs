@@ -2,10 +2,11 @@
 
 pub(super) mod admission;
 mod appends;
-mod authorize;
+pub(super) mod authorize;
 pub(super) mod claims;
 pub(crate) mod closure;
 pub(super) mod commit;
+mod confinement;
 mod contention;
 mod decoded;
 pub(super) mod deletions;
@@ -18,6 +19,7 @@ mod gets;
 mod holder_reads;
 pub(super) mod kv;
 pub(super) mod lane;
+pub(super) mod map_view;
 mod markers;
 mod own_shards;
 mod queues;

@@ -70,7 +70,7 @@ pub(super) fn serve_read(
     let reply = answer_read(host, local, caller, request);
     match local.store.serves(request.r#gen) {
         true => closure::after_read(host, local, request).or(reply),
-        false => Some(super::stale::refusal(host, local, request.id)),
+        false => Some(super::stale::refusal(host, local, caller, request.id)),
     }
 }
 

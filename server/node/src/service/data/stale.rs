@@ -10,8 +10,9 @@ use bytes::Bytes;
 use client::proto::{Code, Reply, ShardMapReply, ShardRoute};
 use prost::Message;
 
+use super::authorize::Guard;
 use super::reply;
-use super::spread::{Part, give_up_at};
+use super::spread::{Caller, Part, give_up_at};
 use crate::host::{Host, LocalShard, ShardMap};
 
 /// The longest wait, beside the round trips of a merge: this host may be cut off, while others have the new map.
@@ -21,6 +22,7 @@ const MERGE_ROUND_TRIPS: u32 = 6;
 /// Refuses the requests once the keys of `local` are served again.
 pub(super) fn refuse(host: &Host, local: &LocalShard, part: Part) {
     if let Some(routes) = current_routes(host, local) {
+        let routes = visible(host, &part.caller, routes);
         return part.answer(|request| stale_route(request.id, routes.clone()));
     }
     let (owner, local) = (host.clone(), local.clone());
@@ -28,7 +30,7 @@ pub(super) fn refuse(host: &Host, local: &LocalShard, part: Part) {
     host.spawn(async move {
         let until = give_up_at(&part).min(part.received + limit);
         let routes = tokio::time::timeout_at(until, await_routes(&owner, &local)).await;
-        let routes = routes.unwrap_or_default();
+        let routes = visible(&owner, &part.caller, routes.unwrap_or_default());
         part.answer(|request| stale_route(request.id, routes.clone()));
     });
 }
@@ -50,8 +52,15 @@ pub(super) fn await_successor(host: &Host, part: Part) {
 }
 
 /// The refusal of a request that cannot wait.
-pub(super) fn refusal(host: &Host, local: &LocalShard, id: u64) -> Reply {
-    stale_route(id, current_routes(host, local).unwrap_or_default())
+pub(super) fn refusal(host: &Host, local: &LocalShard, caller: &Caller, id: u64) -> Reply {
+    let routes = current_routes(host, local).unwrap_or_default();
+    stale_route(id, visible(host, caller, routes))
+}
+
+fn visible(host: &Host, caller: &Caller, routes: Bytes) -> Bytes {
+    Guard::new(host, &caller.actor)
+        .view(host.map())
+        .encoded_routes(routes)
 }
 
 fn stale_route(id: u64, routes: Bytes) -> Reply {
