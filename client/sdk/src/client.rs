@@ -207,12 +207,14 @@ impl Client {
         }
     }
 
-    /// Reads up to `limit` pairs of a range, in key order, a page at a time.
+    /// Reads up to `limit` pairs of a range, in key order, a page at a time. Each page shows one instant,
+    /// over any shards. For all pages to show the same, scan a [`snapshot`](Self::snapshot).
     pub fn scan(&self, range: KeyRange, limit: usize) -> Scan {
-        Scan::new(self, [(range.clone(), At::Present)], limit).asked_for(range)
+        Scan::of_present(self, range, limit)
     }
 
-    /// The number of keys in a range. Like a scan, it is of one instant only in a [`snapshot`](Self::snapshot).
+    /// The number of keys in a range at one instant, over any shards. With stale reads, each shard has its
+    /// own instant.
     pub async fn count(&self, range: KeyRange) -> Result<u64, ReadError> {
         self.scan(range, usize::MAX).count().await
     }

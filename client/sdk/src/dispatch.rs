@@ -142,12 +142,13 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Lets the shard's read rule decide, if this reads keys.
+    /// Lets the shard's read rule decide, if this reads keys or only validates reads.
     pub(crate) fn by_read_rule(mut self) -> Self {
-        self.follows_read_rule = matches!(
-            self.operation,
-            Operation::Get(_) | Operation::Scan(_) | Operation::Keys(_) | Operation::History(_)
-        );
+        self.follows_read_rule = match &self.operation {
+            Operation::Get(_) | Operation::Scan(_) | Operation::Keys(_) | Operation::History(_) => true,
+            Operation::Validate(validate) => validate.is_plain(),
+            _ => false,
+        };
         self
     }
 

@@ -63,8 +63,8 @@ impl Client {
         }
     }
 
-    /// Reads up to `limit` pairs from the first shard of a range. Unlike on the wire, `next` leads on into
-    /// the following shard, and is empty only at the end of the range.
+    /// Reads the first page of a range, with up to `limit` pairs. Unlike on the wire, it may span shards, and
+    /// `next` is empty only at the end of the range.
     pub async fn scan_page(&self, range: &KeyRange, limit: u32) -> Result<ScanResult, ReadError> {
         let limit = if limit == 0 { u32::MAX } else { limit };
         self.scan(range.clone(), limit as usize).next_page().await

@@ -25,6 +25,14 @@ pub(crate) enum Operation {
     Mutation(mutation::Op),
 }
 
+impl proto::Validate {
+    /// Whether it asks only for what every replica knows, and sets no gate.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.gate == 0 && !(self.with_request_ids || self.with_ttl || self.with_size)
+    }
+}
+
 impl Operation {
     /// The key that decides on the shard.
     pub(crate) fn key(&self) -> &[u8] {

@@ -1,9 +1,9 @@
 //! Scans: a range of keys, a page at a time, across shards.
 //!
-//! Each page is one linearizable read of one shard, with the operation's whole deadline to itself. The pages together
-//! are not a snapshot, and those of different shards or of a snapshot are read in any order. What
-//! holds is that keys come in order and once, and that a key that exists, unchanged, from the scan's begin to its end
-//! is seen, whatever splits, merges or moves meanwhile.
+//! A page shows one instant, in however many shards it lies, and so does a count. Each of their requests has
+//! the operation's whole deadline. The pages together are not a snapshot, and may be read in any order. What
+//! holds is that keys come in order and once, and that a key that exists, unchanged, from the scan's begin to
+//! its end is seen, whatever splits, merges or moves meanwhile.
 //!
 //! A scan at a revision is a snapshot, and stays within one shard: each shard counts its own revisions. Where the range
 //! goes on in another, the scan fails once it has given out what the first one has, if that is not enough.
@@ -23,7 +23,7 @@ use crate::{
     client::Client,
     error::ReadError,
     operation::KeyRange,
-    paging::{At, Content, Order, Page, Pager},
+    paging::{At, Content, Joiner, Order, Page, Pager},
     proto::{KeyValue, ScanResult},
     txn::Keeper,
 };
@@ -31,6 +31,8 @@ use crate::{
 /// A scan under way. As a [`Stream`] it ends after the first error.
 pub struct Scan {
     pager: Pager,
+    /// `None` for a scan of the past, and for stale reads.
+    joiner: Option<Joiner>,
     page: VecDeque<KeyValue>,
     /// Pairs still to be given out, those in `page` included. `usize::MAX` means all.
     limit: usize,
@@ -56,6 +58,7 @@ impl Scan {
         };
         Self {
             pager: Pager::new(client, pieces),
+            joiner: None,
             page: VecDeque::new(),
             limit,
             asked: KeyRange::all(),
@@ -64,6 +67,13 @@ impl Scan {
             keeper: None,
             keeping: None,
         }
+    }
+
+    pub(crate) fn of_present(client: &Client, range: KeyRange, limit: usize) -> Self {
+        let mut scan = Self::new(client, [(range.clone(), At::Present)], limit).asked_for(range);
+        scan.joiner = Joiner::for_client(client);
+        scan.pager.pins_counts = scan.joiner.is_some();
+        scan
     }
 
     pub(crate) fn asked_for(mut self, range: KeyRange) -> Self {
@@ -88,6 +98,9 @@ impl Scan {
     #[must_use]
     pub fn reverse(mut self) -> Self {
         assert!(!self.has_begun, "a scan cannot be reversed after it has begun");
+        if let Some(joiner) = &mut self.joiner {
+            joiner.reset(&mut self.pager);
+        }
         self.pager = self.pager.with_order(Order::Descending);
         self
     }
@@ -120,13 +133,12 @@ impl Scan {
         poll_fn(|cx| self.poll_pair(cx)).await
     }
 
-    /// The next pairs of one shard, perhaps none. `next` is where another scan would continue: its start, or its end
+    /// The next pairs, perhaps none. They are of one instant, unless reads are stale.
+    /// `next` is where another scan would continue: its start, or its end
     /// if it is reversed. Stop when that is empty or the limit is reached.
     pub async fn next_page(&mut self) -> Result<ScanResult, ReadError> {
-        if self.page.is_empty()
-            && let Some(page) = poll_fn(|cx| self.poll_page(cx)).await?
-        {
-            self.page = page.pairs.into();
+        if self.page.is_empty() {
+            self.page = pairs_of(poll_fn(|cx| self.poll_page(cx)).await?);
         }
         let mut page = ScanResult {
             pairs: std::mem::take(&mut self.page).into(),
@@ -152,10 +164,13 @@ impl Scan {
     pub async fn count(mut self) -> Result<u64, ReadError> {
         self.pager = self.pager.with_content(Content::Count);
         let mut count = self.consume(self.page.len());
-        while let Some(page) = poll_fn(|cx| self.poll_page(cx)).await? {
-            count += self.consume(page.count as usize);
+        loop {
+            let parts = poll_fn(|cx| self.poll_page(cx)).await?;
+            if parts.is_empty() {
+                return Ok(count as u64);
+            }
+            count += self.consume(parts.iter().map(|part| part.count as usize).sum());
         }
-        Ok(count as u64)
     }
 
     /// The pairs as a stream whose `next`, `collect` and `count` are those of `StreamExt`.
@@ -178,29 +193,45 @@ impl Scan {
                 self.consume(1);
                 return Poll::Ready(Ok(Some(pair)));
             }
-            let Some(page) = ready!(self.poll_page(cx))? else {
+            let parts = ready!(self.poll_page(cx))?;
+            if parts.is_empty() {
                 break;
-            };
-            self.page = page.pairs.into();
+            }
+            self.page = pairs_of(parts);
         }
         Poll::Ready(Ok(None))
     }
 
-    fn poll_page(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Page>, ReadError>> {
+    /// The parts of the next page; none after the last.
+    fn poll_page(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Page>, ReadError>> {
         self.asked.check_order()?;
         if self.limit == 0 {
-            return Poll::Ready(Ok(None));
+            return Poll::Ready(Ok(Vec::new()));
         }
         if let Some(keeper) = self.keeper.take() {
             self.keeping = Some(keeper.keep_reading());
         }
-        let page = ready!(self.pager.poll_next(cx, self.limit));
-        if matches!(page, Ok(None)) {
+        let page = match &mut self.joiner {
+            Some(joiner) => ready!(joiner.poll_next(&mut self.pager, cx, self.limit)),
+            None => ready!(self.pager.poll_next(cx, self.limit)).map(Vec::from_iter),
+        };
+        if page.as_ref().is_ok_and(Vec::is_empty) {
             self.keeping = None;
         }
         self.has_begun |= page.is_ok();
         Poll::Ready(page.map_err(|failure| self.pager.client.failed(failure).into()))
     }
+}
+
+fn pairs_of(parts: Vec<Page>) -> VecDeque<KeyValue> {
+    let joined = parts
+        .into_iter()
+        .map(|part| part.pairs)
+        .reduce(|mut pairs, more| {
+            pairs.extend(more);
+            pairs
+        });
+    joined.unwrap_or_default().into()
 }
 
 impl Stream for Scan {

@@ -1,5 +1,7 @@
 //! Scan: pages and counts, of the present or of a snapshot.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use client::grpc::PageBudget;
 use client::proto as wire;
@@ -15,6 +17,10 @@ use crate::range;
 
 const LIMIT_DEFAULT: usize = 1_000;
 const READ_AHEAD_BYTES: usize = 2 << 20;
+/// For a first page that spans shards. Like that page, it has no reservation until it has arrived.
+const FIRST_READ_AHEAD_BYTES: usize = 256 << 10;
+/// Lets a request that runs out of time report its own cause.
+const GRACE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanResponse, CallError> {
     let call = call.reading(request.read, request.unconfirmed && !request.return_snapshot)?;
@@ -50,11 +56,8 @@ pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanRespons
 
 async fn count(call: &Call, scan: Scan) -> Result<ScanResponse, CallError> {
     let (scan, _room) = call.read_ahead(scan);
-    let late = |_| ReadError::Deadline {
-        attempts: 1,
-        cause: "not all shards were counted".to_owned(),
-    };
-    let count = timeout(call.time_left(), scan.count()).await.map_err(late)??;
+    let count = timeout(call.time_left(), scan.count()).await;
+    let count = count.map_err(|_| late("not all shards were counted"))??;
     Ok(ScanResponse {
         count,
         ..ScanResponse::default()
@@ -77,8 +80,8 @@ async fn fill(
         call.time_left() / 2,
     );
     let first = || async {
-        let mut scan = begin(limit);
-        Ok((request.next_page(&mut scan).await?, scan))
+        let mut scan = begin(limit).with_read_ahead(FIRST_READ_AHEAD_BYTES);
+        Ok((request.next_page(call, &mut scan).await?, scan))
     };
     let ((mut page, mut scan), room) = call.read(first, |(page, _)| page_bytes(page)).await?;
     let (mut rooms, mut ahead) = (vec![room], None);
@@ -94,7 +97,7 @@ async fn fill(
             (scan, ahead) = call.read_ahead(scan);
         }
         scan = scan.with_deadline(call.time_left());
-        page = request.next_page(&mut scan).await?;
+        page = request.next_page(call, &mut scan).await?;
         match call.account.try_reserve(Stage::Response, page_bytes(&page)) {
             Ok(room) => rooms.push(room),
             Err(_) => return Ok(response),
@@ -119,6 +122,13 @@ impl Call {
     }
 }
 
+fn late(cause: &str) -> ReadError {
+    ReadError::Deadline {
+        attempts: 1,
+        cause: cause.to_owned(),
+    }
+}
+
 fn page_bytes(page: &wire::ScanResult) -> usize {
     page.pairs
         .iter()
@@ -127,8 +137,10 @@ fn page_bytes(page: &wire::ScanResult) -> usize {
 }
 
 impl ScanRequest {
-    async fn next_page(&self, scan: &mut Scan) -> Result<wire::ScanResult, ReadError> {
-        let mut page = scan.next_page().await?;
+    /// Over shards a page takes several requests, each of which has the whole deadline.
+    async fn next_page(&self, call: &Call, scan: &mut Scan) -> Result<wire::ScanResult, ReadError> {
+        let page = timeout(call.time_left() + GRACE, scan.next_page()).await;
+        let mut page = page.map_err(|_| late("not all shards of the page were read"))??;
         self.project(&mut page);
         Ok(page)
     }

@@ -124,6 +124,20 @@ async fn every_api_reads_at_a_holder_until_the_load_turns_to_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn holders_validate_a_count_over_shards() {
+    let regions = Regions::start("everywhere").await;
+    admin(&regions.cluster, &["split", "1", "--at", "m", "--wait"]);
+    let client = regions.cluster.client_from("z2").await;
+    eventually("both parts are read and validated at their holder", || async {
+        let before = regions.holder_reads(1).await;
+        assert_eq!(client.count(KeyRange::all()).await, Ok(0));
+        let served = regions.holder_reads(1).await - before;
+        (served == 4).then_some(()).ok_or(format!("it served {served}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_holder_shows_each_acknowledged_write_and_may_be_lost() {
     let mut regions = Regions::start("everywhere").await;
     let client = regions.cluster.client_from("z2").await;

@@ -34,7 +34,7 @@ async fn cost<T>(client: &Client, read: impl Future<Output = T>) -> (T, u64, u64
 }
 
 #[tokio::test]
-async fn many_small_shards_take_three_round_trips_and_a_small_limit_reads_few() {
+async fn many_small_shards_take_four_round_trips_and_a_small_limit_reads_few() {
     let cluster = Cluster::start(1, 256).await;
     let model = Model::from_iter((0..=u8::MAX).map(|byte| (vec![byte, 0x80].into(), "v".into())));
     load(&cluster, &model).await;
@@ -44,13 +44,14 @@ async fn many_small_shards_take_three_round_trips_and_a_small_limit_reads_few() 
         ..ClientConfig::new(cluster.addresses())
     };
     (config.retry.attempt_timeout, config.transport.keep_alive_interval) = (PATIENCE * 8, PATIENCE);
-    let (client, all) = (Client::connect(config).await.unwrap(), KeyRange::all);
+    let (client, all) = (Client::connect(config.clone()).await.unwrap(), KeyRange::all);
     client.count(all()).await.unwrap();
+    // Over shards, the last round trip is the validation.
     for (limit, rounds_max, pages_max) in [
-        (usize::MAX, 1, 256),
-        (1_000, 3, 256),
-        (16, 2, 32),
-        (3, 2, 5),
+        (usize::MAX, 2, 256),
+        (1_000, 4, 256),
+        (16, 3, 32),
+        (3, 3, 5),
         (1, 1, 1),
     ] {
         for scan in [client.scan(all(), limit), client.scan(all(), limit).reverse()] {
@@ -64,7 +65,7 @@ async fn many_small_shards_take_three_round_trips_and_a_small_limit_reads_few() 
     }
     assert!(matches!(
         cost(&client, client.count(all())).await,
-        (Ok(256), ..=1, 256)
+        (Ok(256), ..=2, 256)
     ));
     let in_snapshot = async { client.snapshot(all()).await?.count(all()).await };
     assert!(matches!(cost(&client, in_snapshot).await, (Ok(256), ..=3, 256)));
@@ -73,6 +74,9 @@ async fn many_small_shards_take_three_round_trips_and_a_small_limit_reads_few() 
         cost(&client, in_transaction).await,
         (Ok(256), ..=2, 256)
     ));
+    // A page of one pair needs one shard, so that all others are read ahead.
+    config.limits.scan_page_pairs = 1;
+    let client = Client::connect(config).await.unwrap();
     let mut bounded = client.scan(all(), usize::MAX).with_read_ahead(8 << 10);
     assert!(matches!(cost(&client, bounded.next()).await, (Ok(_), _, ..=9)));
 }

@@ -120,7 +120,7 @@ impl Collection {
         })
     }
 
-    /// The number of entities in each slot's region. It reads the whole directory, though not at one instant.
+    /// The number of entities in each slot's region. It reads the whole directory, each page at one instant.
     pub async fn count_by_slot(&self) -> Result<Vec<u64>, EntityError> {
         let mut counts = vec![0; self.client.known_collection(&self.name).await?.slots.len()];
         let locators = KeyRange::prefix(layout::locator_prefix(&self.name));

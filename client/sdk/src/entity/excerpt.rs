@@ -116,7 +116,8 @@ impl Reader<'_> {
             self.begin_slots((0..known).collect(), None, 2 * self.limit),
         )
         .await?;
-        let named = directory.run.pages[0].pairs.iter().filter_map(Locator::live);
+        let listed = directory.run.pages.iter().flat_map(|page| &page.pairs);
+        let named = listed.filter_map(Locator::live);
         let others = BTreeSet::from_iter(named.map(|it| it.slot).filter(|slot| *slot >= known));
         let end = directory
             .position(directory.run.reach())

@@ -1,5 +1,6 @@
 //! One page of a range, from one shard.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use crate::request::Operation;
 use crate::routes::Shard;
 use crate::setback::Refusal;
 use crate::txn::between;
+use crate::watch::common;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -61,6 +63,10 @@ pub(crate) struct Page {
     pub(crate) revision: u64,
     /// The revision, if it is that of a cut.
     pub(crate) at_cut: Option<u64>,
+    /// `None` if no request was needed.
+    pub(super) shard: Option<Arc<Shard>>,
+    /// It was requested before the pages that precede it had arrived, or before it was needed.
+    pub(super) is_ahead: bool,
     /// The shard has no more of the requested keys.
     pub(super) ends_shard: bool,
     /// What is left of the requested range.
@@ -85,6 +91,14 @@ impl Order {
             Self::Ascending if !bound.is_empty() && upper.contains(bound) => (lower, Some(upper)),
             Self::Descending if *bound > range.start => (upper, Some(lower)),
             _ => (range.clone(), None),
+        }
+    }
+
+    /// From where a scan enters `first` to where it leaves `last`.
+    pub(super) fn span(self, first: &KeyRange, last: &KeyRange) -> KeyRange {
+        match self {
+            Self::Ascending => between(&first.start, &last.end),
+            Self::Descending => between(&last.start, &first.end),
         }
     }
 
@@ -168,6 +182,8 @@ impl PageRequest {
             covered,
             revision: answer.revision,
             at_cut,
+            shard: Some(answer.shard),
+            is_ahead: self.is_ahead,
             ends_shard,
             rest,
             starts: found.page_starts,
@@ -195,7 +211,27 @@ impl PageRequest {
     }
 }
 
+impl proto::Scan {
+    /// The keys that a host counts for one request. It counts that many only if no key of the request is
+    /// locked.
+    pub const COUNTED_KEYS_MAX: usize = 1 << 16;
+}
+
 impl Page {
+    /// The revision that it shows.
+    pub(super) fn read_at(&self) -> u64 {
+        self.at_cut.unwrap_or(self.revision)
+    }
+
+    /// Whether `rest` lies in the same shard and had no lock, so that a count can continue at this revision.
+    pub(super) fn is_full_count(&self) -> bool {
+        let (Some(shard), Some(rest)) = (&self.shard, &self.rest) else {
+            return false;
+        };
+        self.count >= proto::Scan::COUNTED_KEYS_MAX as u64
+            && common(rest, &between(&shard.start, &shard.end)).as_ref() == Some(rest)
+    }
+
     /// Takes the ranges of the following pages off the front of `rest`.
     pub(super) fn take_following(&mut self) -> Vec<KeyRange> {
         let mut following = Vec::new();

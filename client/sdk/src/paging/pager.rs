@@ -24,6 +24,7 @@ use crate::client::Client;
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
 use crate::setback::Refusal;
+use crate::watch::common;
 
 /// Shards that one round begins to read.
 const WIDTH_MAX: usize = 512;
@@ -43,8 +44,12 @@ pub(crate) struct Pager {
     pub(crate) client: Client,
     /// Bounds the pages that are requested before they are needed.
     pub(crate) ahead_bytes_max: usize,
-    /// Whether it reads a snapshot, which is no use of the entities in it.
+    /// Whether it reads a snapshot or a collection, which is no use of the entities in it.
     pub(crate) is_of_snapshot: bool,
+    /// Whether a count of the present stays at one revision in a shard that takes several requests.
+    pub(crate) pins_counts: bool,
+    /// Bounds the page that the caller waits for.
+    pub(super) needed_bytes_max: usize,
     order: Order,
     content: Content,
     /// What has not been returned, in the order of the scan.
@@ -87,6 +92,8 @@ impl Pager {
             client,
             ahead_bytes_max: AHEAD_BYTES_DEFAULT,
             is_of_snapshot: false,
+            pins_counts: false,
+            needed_bytes_max: usize::MAX,
             order: Order::Ascending,
             content: Content::Pairs,
             slots: pieces
@@ -105,6 +112,46 @@ impl Pager {
 
     pub(crate) fn order(&self) -> Order {
         self.order
+    }
+
+    pub(super) fn content(&self) -> Content {
+        self.content
+    }
+
+    /// The pairs of a full page.
+    pub(super) fn page_pairs(&self) -> usize {
+        self.client.config().limits.scan_page_pairs.max(1) as usize
+    }
+
+    /// From the next key to the scan's last; `None` at its end.
+    pub(super) fn remaining(&self) -> Option<KeyRange> {
+        Some(
+            self.order
+                .span(&self.slots.front()?.range, &self.slots.back()?.range),
+        )
+    }
+
+    /// Continues with `keys`, which begin at or before its position and do not end before it. `pieces` divide
+    /// them, in key order.
+    pub(super) fn rewind(&mut self, keys: &KeyRange, pieces: impl IntoIterator<Item = (KeyRange, At)>) {
+        let mut pieces = Vec::from_iter(pieces);
+        let exit = match self.order {
+            Order::Ascending => &keys.end,
+            Order::Descending => {
+                pieces.reverse();
+                &keys.start
+            }
+        };
+        while let Some(slot) = self
+            .slots
+            .pop_front_if(|slot| common(&slot.range, keys).is_some())
+        {
+            pieces.extend(self.order.split(&slot.range, exit).1.map(|rest| (rest, slot.at)));
+        }
+        for (range, at) in pieces.into_iter().rev() {
+            let state = State::Unread;
+            self.slots.push_front(Slot { range, at, state });
+        }
     }
 
     pub(crate) fn with_order(mut self, order: Order) -> Self {
@@ -199,11 +246,7 @@ impl Pager {
     ) -> Result<(), Failure> {
         let slot = &mut self.slots[index];
         slot.state = State::Begun { bytes: usize::MAX };
-        let mut page = outcome.map_err(|error| Failure {
-            end: End::Attempts,
-            attempts: 1,
-            cause: error.to_string(),
-        })??;
+        let mut page = flatten(outcome)?;
         let (following, at) = (page.take_following(), slot.at);
         // Later pairs may be larger.
         let alike_bytes = (page.bytes() + page.pairs.len() * PAIR_BYTES) * 5 / 4;
@@ -215,9 +258,13 @@ impl Pager {
                 bytes: bytes * SHARE_GROWTH,
             },
         };
+        let rest_at = match at {
+            At::Present if self.pins_counts && page.is_full_count() => At::Cut(page.revision),
+            _ => at,
+        };
         let rest = page.rest.take().map(|range| Slot {
             range,
-            at: slot.at,
+            at: rest_at,
             state,
         });
         if page.covered.contains(&page.covered.start) {
@@ -245,7 +292,7 @@ impl Pager {
         let width = self.width(wanted);
         let mut unread = self.divide(width);
         let (share, received) = ((room / unread.max(1)).max(SHARE_BYTES_MIN), Arc::default());
-        self.request(0, wanted, page_bytes, &received);
+        self.request(0, wanted, page_bytes.min(self.needed_bytes_max), &received);
         for index in 1..self.slots.len() {
             let bytes = match &self.slots[index].state {
                 State::Unread if unread > 0 => {
@@ -321,8 +368,8 @@ impl Pager {
             .back()
             .filter(|_| is_followed)
             .map(|last| last.range.end.clone());
+        let full = self.page_pairs();
         let (slot, client, received) = (&mut self.slots[index], self.client.clone(), Arc::clone(received));
-        let full = client.config().limits.scan_page_pairs.max(1) as usize;
         let limit = match index {
             0 => wanted.min(full),
             _ => wanted.min(full).min(bytes / PAIR_BYTES),
@@ -347,6 +394,15 @@ impl Pager {
         task.spawn(async move { request.send(&client, &received).await });
         slot.state = State::Reading { task, bytes };
     }
+}
+
+/// A task that has ended without a result counts as a failed attempt.
+pub(super) fn flatten<T>(outcome: Result<Result<T, Failure>, JoinError>) -> Result<T, Failure> {
+    outcome.map_err(|error| Failure {
+        end: End::Attempts,
+        attempts: 1,
+        cause: error.to_string(),
+    })?
 }
 
 impl Slot {

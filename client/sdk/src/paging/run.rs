@@ -1,11 +1,13 @@
 //! The beginning of a range, in two round trips: its first page, and then the following ones at once.
 
+use std::future::poll_fn;
 use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::page::{At, Content, Order, Page, PageRequest};
+use super::{Joiner, Pager};
 use crate::client::Client;
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
@@ -14,7 +16,7 @@ use crate::request::nearer;
 /// A host names no more pages.
 const DEPTH_MAX: usize = 64;
 
-/// Pages of one shard without a gap. They count as the use of no entity.
+/// Pages without a gap. They count as the use of no entity.
 pub(crate) struct Run {
     /// Never empty.
     pub(crate) pages: Vec<Page>,
@@ -24,7 +26,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Reads up to `pairs`, or one page if that is less, and learns where the pages with the others lie.
+    /// Reads up to `pairs`, or one page if that is less, and learns where the pages with the others lie. If a
+    /// shard ends within that page, the next shards fill it at the same instant.
     pub(crate) async fn begin(
         client: &Client,
         range: KeyRange,
@@ -46,6 +49,19 @@ impl Run {
             scan_end: None,
         };
         let mut page = send(request, client, &AtomicUsize::default()).await?;
+        if at == At::Present
+            && page.ends_shard
+            && let (Some(rest), Some(mut joiner)) = (page.rest.clone(), Joiner::for_client(client))
+        {
+            let mut pager = Pager::new(client.clone(), [(rest, at)]);
+            pager.is_of_snapshot = true;
+            joiner.push(page);
+            return Ok(Self {
+                pages: poll_fn(|cx| joiner.poll_next(&mut pager, cx, pairs.min(full))).await?,
+                following: Vec::new(),
+                at,
+            });
+        }
         // A host names no start after the last page of a shard.
         let has_last = page.starts.len() < pages_ahead && !page.ends_shard;
         let mut following = page.take_following();

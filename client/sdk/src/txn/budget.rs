@@ -15,6 +15,7 @@ use crate::request::Operation;
 pub(crate) struct Budget {
     pub(crate) client: Client,
     until: Duration,
+    keeps_read_rule: bool,
 }
 
 impl Budget {
@@ -23,6 +24,15 @@ impl Budget {
         Self {
             until: client.config().clock.now().saturating_add(client.deadline()),
             client: client.clone(),
+            keeps_read_rule: false,
+        }
+    }
+
+    /// The same for requests that go where the client's own reads do, to the holder of a read lease too.
+    pub(super) fn by_read_rule(client: &Client) -> Self {
+        Self {
+            keeps_read_rule: true,
+            ..Self::new(client)
         }
     }
 
@@ -38,7 +48,7 @@ impl Budget {
     pub(super) fn unconfirmed(&self) -> Self {
         Self {
             client: self.client.with_unconfirmed_reads(),
-            until: self.until,
+            ..*self
         }
     }
 
@@ -65,8 +75,12 @@ impl Budget {
         Box::pin(self.caller().call(operation).with_request_id(request_id).run()).await
     }
 
-    /// A client with the time that is left, whose reads are neither stale nor served by a lease's holder.
+    /// A client with the time that is left. Unless it keeps the read rule, its reads are neither stale nor
+    /// served by a lease's holder.
     pub(crate) fn caller(&self) -> Client {
+        if self.keeps_read_rule {
+            return self.client.with_deadline(self.left());
+        }
         let mut options = RequestOptions {
             deadline: self.left(),
             ..self.client.options.clone()

@@ -43,6 +43,7 @@ pub(crate) use revisions::Wait;
 pub(crate) use run::{Contender, Retries};
 pub(crate) use sealed::SPANS_MAX;
 pub use snapshot::Snapshot;
+pub(crate) use snapshot::validate_or_snapshot;
 pub(crate) use spans::{RangeMap, between, single, written_by};
 pub(crate) use ticket::Ticket;
 pub(crate) use token::cluster_of;

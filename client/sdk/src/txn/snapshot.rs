@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::budget::Budget;
-use super::cut::{Cut, Gates};
+use super::cut::{Cut, Gates, pass};
 use super::keep::Keeper;
-use super::spans::single;
+use super::spans::{RangeMap, single};
 use super::token::{SnapshotToken, TokenError};
 use crate::client::{Client, misread};
 use crate::error::{Failure, ReadError};
@@ -35,15 +35,8 @@ impl Client {
     pub fn snapshot(&self, range: KeyRange) -> BoxFuture<'_, Result<Snapshot, ReadError>> {
         Box::pin(async move {
             range.check_order()?;
-            let mut gates = Gates::of_reader(self, vec![range.clone()]);
-            let cut = gates.cut(&Budget::new(self), Hold::Nothing).await;
-            let cut = Arc::new(cut.map_err(|failure| self.failed(failure))?);
-            Ok(Snapshot {
-                client: self.clone(),
-                range,
-                keeper: Keeper::of_fresh(self, cut.clone()),
-                cut,
-            })
+            let taken = Snapshot::take(&Budget::new(self), range).await;
+            Ok(taken.map_err(|failure| self.failed(failure))?)
         })
     }
 
@@ -60,7 +53,42 @@ impl Client {
     }
 }
 
+/// `None` if `reads` still hold, and so all held before this call. Otherwise a snapshot of `range`, in which
+/// to repeat them.
+pub(crate) async fn validate_or_snapshot(
+    client: Client,
+    reads: RangeMap<u64>,
+    range: KeyRange,
+) -> Result<Option<Snapshot>, Failure> {
+    let budget = Budget::by_read_rule(&client);
+    if pass(&budget, &reads, 0, Hold::Nothing).await?.is_current {
+        return Ok(None);
+    }
+    Snapshot::take(&budget, range).await.map(Some)
+}
+
 impl Snapshot {
+    async fn take(budget: &Budget, range: KeyRange) -> Result<Self, Failure> {
+        let client = &budget.client;
+        let mut gates = Gates::of_reader(client, vec![range.clone()]);
+        let cut = Arc::new(gates.cut(budget, Hold::Nothing).await?);
+        Ok(Self {
+            client: client.clone(),
+            range,
+            keeper: Keeper::of_fresh(client, cut.clone()),
+            cut,
+        })
+    }
+
+    pub(crate) fn range(&self) -> &KeyRange {
+        &self.range
+    }
+
+    /// Its range in parts that have one revision each, in key order.
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = (KeyRange, At)> {
+        self.cut.pieces(&self.range)
+    }
+
     /// Names it for watches, comparisons and other clients.
     #[must_use]
     pub fn token(&self) -> SnapshotToken {

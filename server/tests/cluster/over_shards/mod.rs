@@ -3,6 +3,7 @@
 mod contention;
 mod differential;
 mod equivalence;
+mod instants;
 mod locks;
 mod requests;
 mod revisions;

@@ -10,5 +10,5 @@ mod limits;
 mod outages;
 mod own_shards;
 mod reconciliation;
-mod support;
+pub(crate) mod support;
 mod table;

@@ -13,7 +13,7 @@ use crate::harness::{Cluster, PATIENCE};
 pub(super) const REGIONS: [&str; 3] = ["a", "b", "c"];
 
 /// A host in each region, and a client in the first. Nothing moves by itself.
-pub(super) async fn three_regions() -> (Cluster, Shell, Client) {
+pub(crate) async fn three_regions() -> (Cluster, Shell, Client) {
     let mut cluster = Cluster::processes(3);
     for (host, region) in cluster.hosts.iter_mut().zip(REGIONS) {
         host.region = region;

@@ -479,6 +479,7 @@ impl State {
         match (&request.op, mutation) {
             (Some(request::Op::Get(get)), _) => shard.get(get),
             (Some(request::Op::Scan(scan)), _) => shard.scan(scan),
+            (Some(request::Op::Validate(validate)), _) => shard.validate(validate),
             (_, Some(mutation)) => {
                 let from_ms = request.open_session_ms;
                 if from_ms > 0 && (from_ms..from_ms + SESSION_LIFE_MS).contains(&self.clock_ms) {

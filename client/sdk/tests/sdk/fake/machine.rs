@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use client::proto::{
-    Code, Error, Get, GetResult, KeyValue, Mutation, MutationResult, Scan, ScanResult,
-    compare_and_set::Expect, mutation, reply,
+    Code, Error, Get, GetResult, KeyValue, Mutation, MutationResult, Scan, ScanResult, Validate,
+    ValidateResult, compare_and_set::Expect, mutation, reply,
 };
 
 /// Outcomes that a session remembers, as the protocol says.
@@ -81,6 +81,15 @@ impl Machine {
                 ..ScanResult::default()
             }),
         ))
+    }
+
+    /// Any write to the shard counts as a change of the spans.
+    pub(crate) fn validate(&self, validate: &Validate) -> Outcome {
+        let result = ValidateResult {
+            current: validate.spans.iter().all(|span| span.revision == self.revision),
+            ..ValidateResult::default()
+        };
+        Ok((self.revision, reply::Result::Validate(result)))
     }
 
     /// True: this mutation would be answered from memory.

@@ -27,7 +27,7 @@ pub(super) fn divert(
     let (allows_leases, is_home) = (host.map().allows_leases(part.shard), local.group.is_leader());
     let mut ready = Vec::new();
     for mut request in std::mem::take(by_rule) {
-        if !allows_leases || !matches!(request.op, Some(Op::Get(_) | Op::Scan(_) | Op::History(_))) {
+        if !allows_leases || !may_use_lease(&request) {
             request.request.set_read_mode(ReadMode::Index);
             by_index.push(request);
         } else if is_home {
@@ -58,11 +58,19 @@ pub(super) fn divert(
     }
 }
 
+fn may_use_lease(request: &Request) -> bool {
+    match &request.op {
+        Some(Op::Get(_) | Op::Scan(_) | Op::History(_)) => true,
+        Some(Op::Validate(validate)) => validate.is_plain(),
+        _ => false,
+    }
+}
+
 fn begin(local: &LocalShard, request: &Request) -> Option<HeldRead> {
     let keys = match &request.op {
         Some(Op::Get(get)) if get.revision == 0 => KeyRun::single(&get.key),
         Some(Op::Scan(scan)) if scan.revision == 0 => KeyRun::new(&scan.start, &scan.end),
-        // Any entry may make a revision readable, or compact it.
+        // Any entry may make a revision readable, compact it, or outdate a validation.
         _ => return local.group.read_at_holder(|_| true),
     };
     local.group.read_at_holder(|entry| may_change(entry, &keys))

@@ -18,8 +18,7 @@ use super::spread::{Caller, Part, in_time};
 use super::{closure, contention, markers, reply, steps};
 use crate::host::{Host, LocalShard};
 
-/// The keys that one page counts.
-const COUNTED_KEYS_MAX: usize = 1 << 16;
+const COUNTED_KEYS_MAX: usize = client::proto::Scan::COUNTED_KEYS_MAX;
 const PAGES_AHEAD_MAX: usize = 64;
 
 /// Smaller slices, which only tests have, do not shorten a page further.
