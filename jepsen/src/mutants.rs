@@ -126,7 +126,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 121] = [
+const MUTANTS: [Mutant; 123] = [
     of(
         "B1",
         &[
@@ -351,6 +351,8 @@ const MUTANTS: [Mutant; 121] = [
     of("B180", &[Recipe::Entities]),
     of("B185", &[Recipe::RaftTests("a_takeover_installs")]),
     of("B186", &[Recipe::RaftTests("only_applied_entries_are_relayed")]),
+    of("B190", &[Recipe::Script("counts-span-splits")]),
+    of("B191", &[Recipe::Script("counts-span-splits")]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

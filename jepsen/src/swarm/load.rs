@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
-use super::applications::{self, Run, adds, copy, entities, greedy, languages, locks, ttls};
+use super::applications::{self, Run, adds, copy, counts, entities, greedy, languages, locks, ttls};
 use super::{Part, Parts};
 use crate::record::Recorder;
 use crate::workload::{self, Connect, Encoding, ReadAll, Used, WorkloadPlan};
@@ -68,6 +68,7 @@ impl Load<'_> {
             Part::Adds => Run::complete(self, part, adds::work).boxed_local(),
             Part::Locks => Run::complete(self, part, locks::work).boxed_local(),
             Part::ConsistentCopy => Run::complete(self, part, copy::work).boxed_local(),
+            Part::Counts => Run::complete(self, part, counts::work).boxed_local(),
             Part::EntityRegisters => Run::complete(self, part, entities::registers::work).boxed_local(),
             Part::EntityTransfers => Run::complete(self, part, entities::transfers::work).boxed_local(),
             Part::EntityRetries => Run::complete(self, part, entities::retries::work).boxed_local(),

@@ -105,6 +105,8 @@ pub enum Part {
     EntityAppends,
     /// Entities move with shards of their own, also a quarter of those of the other parts
     EntityShards,
+    /// Counts, pages and batches of gets of keys that transactions move, across splits
+    Counts,
 }
 
 /// The first needs the second.

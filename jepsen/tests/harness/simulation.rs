@@ -191,6 +191,7 @@ scripted! {
     leases_across_splits_and_merges,
     backup_after_a_missed_split,
     applications,
+    counts_span_splits,
     appends_keep_their_order,
     entities_in_a_disaster,
     entities_take_their_shards,
