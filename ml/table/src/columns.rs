@@ -1,11 +1,12 @@
 //! Matches a header's names to a format's fields, ignoring case and punctuation.
 //!
-//! A name may end in a unit, as in `Capacity (GB)`. The best [`Rank`] wins, and a tie is refused.
+//! A name may end in a unit, as in `Capacity (GB)`. The best [`Rank`] wins, and a tie is refused, unless
+//! the two columns may be the parts of one value.
 
 use crate::number::{Units, unit_named};
 use crate::{Problem, excerpt};
 
-const NAMES_SHOWN: usize = 12;
+pub(crate) const NAMES_SHOWN: usize = 12;
 
 /// A field of a format. Lists of names are in lower case, without punctuation, and separated by spaces.
 #[derive(Clone, Copy)]
@@ -14,6 +15,8 @@ pub(crate) struct Column {
     synonyms: &'static str,
     /// Names that can also mean something else.
     guesses: &'static str,
+    /// Further names of its parts, if it may be spread over two columns.
+    parts: Option<&'static str>,
     pub(crate) units: Units,
     /// What is assumed without the column. `None` if it is required.
     pub(crate) default: Option<&'static str>,
@@ -27,6 +30,7 @@ pub(crate) enum Rank {
     Exact,
     Synonym,
     Guess,
+    Part,
 }
 
 /// Where a field is in a row.
@@ -35,6 +39,15 @@ pub(crate) struct Position {
     pub(crate) index: usize,
     /// The unit in the column's name.
     pub(crate) unit: Option<u64>,
+    pub(crate) second: Option<Second>,
+}
+
+/// The next best column of a field that may be spread over two. Only the values tell whether it is.
+#[derive(Clone, Copy)]
+pub(crate) struct Second {
+    pub(crate) index: usize,
+    /// Its name fits as well as the first's, so the two are either parts or ambiguous.
+    pub(crate) is_tie: bool,
 }
 
 /// The position of each field of a format.
@@ -46,12 +59,23 @@ pub(crate) struct Mismatch {
     pub(crate) problem: Problem,
 }
 
+impl Position {
+    pub(crate) fn new(index: usize, unit: Option<u64>) -> Self {
+        Self {
+            index,
+            unit,
+            second: None,
+        }
+    }
+}
+
 impl Column {
     pub(crate) const fn new(field: &'static str, synonyms: &'static str, guesses: &'static str) -> Self {
         Self {
             field,
             synonyms,
             guesses,
+            parts: None,
             units: &[],
             default: None,
             is_shared: false,
@@ -65,6 +89,13 @@ impl Column {
     pub(crate) const fn optional(self, default: &'static str) -> Self {
         Self {
             default: Some(default),
+            ..self
+        }
+    }
+
+    pub(crate) const fn with_parts(self, names: &'static str) -> Self {
+        Self {
+            parts: Some(names),
             ..self
         }
     }
@@ -87,8 +118,9 @@ impl Column {
                     rest => Some((rank, Some(unit_named(self.units, rest.trim_start_matches("in"))?))),
                 })
         };
-        let (rank, unit) =
-            ranked(Rank::Synonym, self.synonyms).or_else(|| ranked(Rank::Guess, self.guesses))?;
+        let (rank, unit) = ranked(Rank::Synonym, self.synonyms)
+            .or_else(|| ranked(Rank::Guess, self.guesses))
+            .or_else(|| ranked(Rank::Part, self.parts?))?;
         Some((
             if folded == fold(self.field) {
                 Rank::Exact
@@ -146,7 +178,16 @@ pub(crate) fn locate(
     for &(rank, field, index, unit) in &candidates {
         let may_share = rank == Rank::Mapped || columns[field].is_shared && rank != Rank::Guess;
         if positions[field].is_none() && (may_share || !is_used(&positions, index)) {
-            (positions[field], ranks[field]) = (Some(Position { index, unit }), Some(rank));
+            (positions[field], ranks[field]) = (Some(Position::new(index, unit)), Some(rank));
+        }
+    }
+    for &(rank, field, index, _) in &candidates {
+        if columns[field].parts.is_some()
+            && !is_used(&positions, index)
+            && let Some(first) = &mut positions[field]
+        {
+            let is_tie = ranks[field] == Some(rank);
+            first.second.get_or_insert(Second { index, is_tie });
         }
     }
     let tie = candidates.iter().find_map(|&(rank, field, index, _)| {
@@ -179,7 +220,9 @@ pub(crate) fn locate(
 }
 
 pub(crate) fn is_used(positions: &Positions, index: usize) -> bool {
-    positions.iter().flatten().any(|position| position.index == index)
+    let uses =
+        |at: &Position| at.index == index || at.second.is_some_and(|it| it.is_tie && it.index == index);
+    positions.iter().flatten().any(uses)
 }
 
 pub(crate) fn list<'a>(mut names: impl Iterator<Item = &'a String>) -> String {

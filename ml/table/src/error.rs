@@ -38,6 +38,27 @@ pub enum Problem {
     UnmarkedUtf16,
     #[error("the file is a JSON array; convert it to JSON Lines, for example with jq -c '.[]'")]
     JsonArray,
+    #[error("the file is indented JSON; convert it to JSON Lines, for example with jq -c")]
+    IndentedJson,
+    #[error("the rows could be in several places; choose one with --key-field {0}")]
+    SeveralPlaces(String),
+    #[error(
+        "the field {key} is both in this object and in the objects within it. To import those, use \
+         --key-field {choice}; to import the outer one, convert the file to JSON Lines with jq -c"
+    )]
+    RowOrRows { key: String, choice: String },
+    #[error(
+        "missing field {key}, both in this object and in its rows at {places}; name the key's field with \
+         --key-field{}",
+        maps.as_deref().map(by_names).unwrap_or_default()
+    )]
+    NoKeyInRows {
+        key: String,
+        places: String,
+        maps: Option<String>,
+    },
+    #[error("this JSON has no array or map of rows at {0}")]
+    NoPlace(String),
     #[error("invalid JSON at character {column}: {cause}")]
     Json { column: usize, cause: String },
     #[error("the file is empty or has no data rows")]
@@ -54,6 +75,21 @@ pub enum Problem {
     StrayQuote { column: usize, end: u64 },
     #[error("missing column {missing}; found {found}. Rename a column, or map it with --column FIELD=NAME")]
     MissingColumns { missing: String, found: String },
+    #[error(
+        "the file has no header, and is in no known log format; add a first line that names its columns, \
+         including {0}"
+    )]
+    NoHeader(String),
+    #[error(
+        "the log is {0}, and lacks the origin: the region or zone of its clients. Give that with \
+         --origin NAME, or with --origin FILE=NAME for each site's log"
+    )]
+    NoOrigin(&'static str),
+    #[error(
+        "{0} is a time of day without a date; if another column has that, name both with \
+         --column date=NAME,time=NAME"
+    )]
+    NoDate(String),
     #[error(
         "expected a header with {wanted}; found {found}. See --key-field, --value-field and --entity-field"
     )]
@@ -109,6 +145,10 @@ pub enum Problem {
     NoRttUnit,
     #[error("{what} is listed twice, first on line {first}")]
     Duplicate { what: String, first: u64 },
+}
+
+fn by_names(maps: &str) -> String {
+    format!(". If the rows' names are the keys, use --key-field {maps}")
 }
 
 impl Problem {

@@ -21,6 +21,7 @@ mod span;
 mod table;
 mod text;
 mod time;
+mod web_log;
 
 pub use args::InputArgs;
 pub use columns::fold;

@@ -35,6 +35,15 @@ impl Dialect {
         }
     }
 
+    pub(crate) fn with_separator(self, separator: u8) -> Self {
+        Self { separator, ..self }
+    }
+
+    pub(crate) fn without_quotes(self) -> Self {
+        // No line holds this byte.
+        Self { quote: b'\n', ..self }
+    }
+
     fn skip_blanks(self, mut text: &[u8]) -> &[u8] {
         while let [first, rest @ ..] = text
             && (*first == b' ' || *first == b'\t' && self.separator != b'\t')
@@ -211,7 +220,7 @@ impl Record {
         Ok(())
     }
 
-    fn push(&mut self, value: &[u8]) {
+    pub(crate) fn push(&mut self, value: &[u8]) {
         self.bytes.extend_from_slice(value);
         self.ends.push(self.bytes.len());
     }

@@ -1,6 +1,6 @@
 //! A row's values by field, with errors that name line and column.
 
-use crate::columns::Position;
+use crate::columns::{Position, Second};
 use crate::table::Table;
 use crate::text::without_apostrophe;
 use crate::{Error, Problem, excerpt};
@@ -47,6 +47,18 @@ impl<'a> Cell<'a> {
         self.position?.unit
     }
 
+    /// The field's [second](Second) column, and whether its name fits as well.
+    pub(crate) fn second(self) -> Option<(Self, bool)> {
+        let Second { index, is_tie } = self.position?.second?;
+        Some((self.row.at(Position::new(index, None)), is_tie))
+    }
+
+    /// The error for two columns that fit the field equally well.
+    pub(crate) fn ambiguous_with(self, other: Self, field: &'static str) -> Error {
+        let [one, other] = [self, other].map(|cell| format!("\"{}\"", cell.column().unwrap_or_default()));
+        Problem::AmbiguousColumn { field, one, other }.at(self.row.line)
+    }
+
     /// The value, with any spaces that were inside quotes.
     pub(crate) fn text(self) -> Result<&'a str, Error> {
         let text = std::str::from_utf8(self.bytes()).map(without_apostrophe);
@@ -88,19 +100,22 @@ impl<'a> Cell<'a> {
     }
 
     pub(crate) fn error(self, problem: Problem) -> Error {
-        let column = self.position.map(
+        Error {
+            line: self.row.line,
+            column: self.column(),
+            problem,
+        }
+    }
+
+    fn column(self) -> Option<String> {
+        self.position.map(
             |Position { index, .. }| match self.row.table.header.value(index) {
                 [] => format!("column {}", index + 1),
                 name => excerpt(&String::from_utf8_lossy(name))
                     .trim_matches('"')
                     .to_owned(),
             },
-        );
-        Error {
-            line: self.row.line,
-            column,
-            problem,
-        }
+        )
     }
 
     fn bytes(self) -> &'a [u8] {

@@ -1,17 +1,21 @@
 //! The table reader: finds the header, then yields the rows that hold data.
 //!
 //! The header is the first line that names all required fields under some separator, so the separator is
-//! never guessed from data. A later header replaces it, as in files joined with `cat`.
+//! never guessed from data. A later header replaces it, as in files joined with `cat`. A log may also have
+//! the header of the W3C's extended format, or be a [web server's](crate::web_log), whose header is implied.
 
 use crate::columns::{Column, Mismatch, Position, Positions, fold, is_used, list, locate};
 use crate::input::{Context, FILE_BYTES_MAX};
 use crate::lines::Lines;
 use crate::record::{Dialect, Record};
 use crate::row::Row;
+use crate::web_log::{self, Request};
 use crate::{Error, Input, Problem, excerpt};
 
 pub(crate) const TITLE_LINES_MAX: usize = 100;
 pub(crate) const COLUMNS_MAX: usize = 2_048;
+
+const W3C_HEADER: &[u8] = b"#Fields:";
 
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
@@ -23,6 +27,16 @@ pub(crate) enum Kind {
     Positional(fn(&[String]) -> bool),
 }
 
+/// How a line is split into values.
+#[derive(Clone, Copy)]
+enum Syntax {
+    Json,
+    Delimited(Dialect),
+    /// The dialect is the header's. CloudFront separates names with spaces, but values with tabs.
+    W3c(Dialect),
+    WebServer,
+}
+
 pub(crate) struct Table {
     pub(crate) context: Context,
     pub(crate) columns: Vec<Column>,
@@ -32,8 +46,7 @@ pub(crate) struct Table {
     pub(crate) record: Record,
     kind: Kind,
     lines: Lines,
-    /// `None` for JSON Lines.
-    dialect: Option<Dialect>,
+    syntax: Syntax,
     /// The current line is data that has not been returned.
     pending: bool,
 }
@@ -56,11 +69,14 @@ impl Table {
             record: Record::default(),
             kind,
             lines: Lines::new(input.stream, bytes_max)?,
-            dialect: None,
+            syntax: Syntax::Json,
             pending: false,
         };
         for (line, text) in table.find_start()? {
-            let values = table.dialect.and_then(|dialect| split_line(&text, dialect));
+            if matches!(table.syntax, Syntax::W3c(_)) && text.starts_with(b"#") {
+                continue;
+            }
+            let values = table.values_of(&text);
             if values.is_some_and(|values| values.has_number() && values.filled() == table.header.filled())
                 && !text.starts_with(b"#")
                 && !table.pending
@@ -76,10 +92,17 @@ impl Table {
         while std::mem::take(&mut self.pending) || self.lines.advance_to_content()? {
             let line = self.lines.number;
             self.record.clear();
-            let is_data = match self.dialect {
+            let is_data = match self.syntax {
+                Syntax::W3c(_) if self.is_at_w3c_header() => self
+                    .take_header()
+                    .map(|()| false)
+                    .map_err(|mismatch| mismatch.problem),
+                _ if self.is_at_w3c_header() && self.take_header().is_ok() => Ok(false),
                 _ if self.skip_comment() => Ok(false),
-                Some(dialect) => self.read_delimited(dialect),
-                None => self.read_json().map(|()| true),
+                Syntax::Delimited(dialect) => self.read_delimited(dialect),
+                Syntax::W3c(dialect) => self.read_w3c(dialect),
+                Syntax::WebServer => Ok(self.read_request()),
+                Syntax::Json => self.read_json().map(|()| true),
             };
             match is_data {
                 Ok(true) => return Ok(Some(Row { table: self, line })),
@@ -103,6 +126,7 @@ impl Table {
             match self.lines.text.trim_ascii() {
                 [b'#', ..] if matches!(self.kind, Kind::Positional(_)) => continue,
                 [b'['] | [b'[', b'{', ..] => return Err(Problem::JsonArray.at(self.lines.number)),
+                [b'{'] => return Err(Problem::IndentedJson.at(self.lines.number)),
                 [b'{', ..] => {
                     self.pending = true;
                     return Ok(titles);
@@ -112,7 +136,7 @@ impl Table {
             let Err(mismatch) = self.take_header() else {
                 return Ok(titles);
             };
-            if self.start_by_position(&mut titles) {
+            if self.start_by_position(&mut titles) || self.start_at_request()? {
                 return Ok(titles);
             }
             if nearest
@@ -123,25 +147,66 @@ impl Table {
             }
             titles.push((self.lines.number, self.lines.text.clone()));
         }
-        Err(nearest.map_or(Problem::Empty.at(1), |(line, mismatch)| mismatch.problem.at(line)))
+        Err(nearest.map_or(Problem::Empty.at(1), |(line, mismatch)| {
+            self.blame(line, mismatch, &titles)
+        }))
+    }
+
+    /// Offers no values as names of columns. Each row of a log has a time, and hardly a header has a number.
+    fn blame(&self, line: u64, mismatch: Mismatch, titles: &[Title]) -> Error {
+        let has_number = |text: &[u8]| {
+            text.array_windows()
+                .any(|pair: &[u8; 2]| pair.iter().all(u8::is_ascii_digit))
+        };
+        let is_headless = mismatch.fields_found < 2 && titles.iter().all(|(_, text)| has_number(text));
+        if !(is_headless && matches!(self.kind, Kind::Log)) {
+            return mismatch.problem.at(line);
+        }
+        let required = self.columns.iter().filter(|column| column.default.is_none());
+        Problem::NoHeader(Vec::from_iter(required.map(|column| column.field)).join(", ")).at(1)
+    }
+
+    fn is_at_w3c_header(&self) -> bool {
+        matches!(self.kind, Kind::Log) && self.lines.text.starts_with(W3C_HEADER)
+    }
+
+    /// Starts at the current line if it is a request in a web server's log.
+    fn start_at_request(&mut self) -> Result<bool, Error> {
+        let form = Request::parse(&String::from_utf8_lossy(&self.lines.text)).map(|request| request.form);
+        let (Kind::Log, Some(form)) = (self.kind, form) else {
+            return Ok(false);
+        };
+        let mut names = Record::default();
+        for name in web_log::HEADER {
+            names.push(name);
+        }
+        let taken = self.take_names(names);
+        taken.map_err(|mismatch| in_form(form, mismatch).problem.at(self.lines.number))?;
+        (self.syntax, self.pending) = (Syntax::WebServer, true);
+        Ok(true)
     }
 
     /// Makes the current line the header, if it is one.
     fn take_header(&mut self) -> Result<(), Mismatch> {
-        let text = self
-            .lines
-            .text
-            .strip_prefix(b"#")
-            .unwrap_or(&self.lines.text)
-            .to_vec();
+        let is_w3c = self.is_at_w3c_header();
+        let (text, mark) = (&self.lines.text, if is_w3c { W3C_HEADER } else { b"#" });
+        let text = text.strip_prefix(mark).unwrap_or(text).to_vec();
         let mut nearest: Option<Mismatch> = None;
         for dialect in Dialect::candidates(&text) {
             let Some(names) = split_line(&text, dialect) else {
                 continue;
             };
             let Err(mismatch) = self.take_names(names) else {
-                self.dialect = Some(dialect);
+                self.syntax = if is_w3c {
+                    Syntax::W3c(dialect)
+                } else {
+                    Syntax::Delimited(dialect)
+                };
                 return Ok(());
+            };
+            let mismatch = match is_w3c {
+                true => in_form("in the W3C extended format, as of IIS or CloudFront", mismatch),
+                false => mismatch,
             };
             // Names in `a, b` must not get a second chance as `a,` and `b`.
             let is_settled = mismatch.fields_found > 1;
@@ -230,13 +295,13 @@ impl Table {
         }
         let names = self.header.texts();
         let position = |(index, column): (usize, &Column)| {
-            Some(Position {
+            Some(Position::new(
                 index,
-                unit: names.get(index).and_then(|name| column.unit_in(name)),
-            })
+                names.get(index).and_then(|name| column.unit_in(name)),
+            ))
         };
         self.positions = self.columns.iter().enumerate().map(position).collect();
-        (self.dialect, self.pending) = (Some(dialect), true);
+        (self.syntax, self.pending) = (Syntax::Delimited(dialect), true);
         true
     }
 
@@ -246,8 +311,10 @@ impl Table {
         if !text.trim_ascii_start().starts_with(b"#") {
             return false;
         }
-        let values = self.dialect.and_then(|dialect| split_line(text, dialect));
-        if values.is_some_and(|values| values.len() == self.header.len()) {
+        if self
+            .values_of(text)
+            .is_some_and(|values| values.len() == self.header.len())
+        {
             if matches!(self.kind, Kind::Log) && self.positions[0].is_some_and(|time| time.index > 0) {
                 return false;
             }
@@ -255,6 +322,44 @@ impl Table {
                 .tally(self.lines.number, "skipped a row that is commented out", text);
         }
         true
+    }
+
+    /// The values of a line of a delimited table.
+    fn values_of(&self, text: &[u8]) -> Option<Record> {
+        match self.syntax {
+            Syntax::Delimited(dialect) => split_line(text, dialect),
+            _ => None,
+        }
+    }
+
+    fn read_request(&mut self) -> bool {
+        let line = String::from_utf8_lossy(&self.lines.text);
+        let Some(request) = Request::parse(&line) else {
+            self.context.tally(
+                self.lines.number,
+                "skipped a line without an HTTP request",
+                &self.lines.text,
+            );
+            return false;
+        };
+        request.write_to(&mut self.record);
+        true
+    }
+
+    /// The format has quoted strings, but IIS writes a client's quotes as they come. No value spans lines.
+    fn read_w3c(&mut self, dialect: Dialect) -> Result<bool, Problem> {
+        let (text, line) = (&self.lines.text, self.lines.number);
+        let dialect = if text.contains(&b'\t') {
+            dialect.with_separator(b'\t')
+        } else {
+            dialect
+        };
+        let is_complete = matches!(self.record.split(text, b"", line, dialect), Ok(true));
+        if !is_complete || self.record.len() < self.header.filled() {
+            self.record.clear();
+            self.record.split(text, b"", line, dialect.without_quotes())?;
+        }
+        self.holds_data()
     }
 
     fn read_json(&mut self) -> Result<(), Problem> {
@@ -275,6 +380,11 @@ impl Table {
                 "",
             );
         }
+        self.holds_data()
+    }
+
+    /// Checks the width of the current row, unless it is empty or a header.
+    fn holds_data(&mut self) -> Result<bool, Problem> {
         let filled = self.record.filled();
         if filled == 0 || self.record == self.header || self.may_be_header() && self.take_header().is_ok() {
             return Ok(false);
@@ -306,6 +416,14 @@ impl Table {
         };
         is_short && matches!(self.kind, Kind::Log) && self.lines.number == line && self.lines.end.is_empty()
     }
+}
+
+/// Names the form of a log that lacks only the origin, since none of its columns could be mapped to that.
+fn in_form(form: &'static str, mut mismatch: Mismatch) -> Mismatch {
+    if matches!(&mismatch.problem, Problem::MissingColumns { missing, .. } if missing == "origin") {
+        mismatch.problem = Problem::NoOrigin(form);
+    }
+    mismatch
 }
 
 pub(crate) fn split_line(text: &[u8], dialect: Dialect) -> Option<Record> {

@@ -2,6 +2,8 @@
 //!
 //! The years 1990 to 2100 span less than a factor of 1,000, so at most one unit puts a number among them.
 //! The first row decides for the file. Deciding row by row would misread a log that counts from zero.
+//!
+//! A date and a time of day in two columns are joined with a space, and read as one value.
 
 use std::fmt;
 
@@ -17,13 +19,26 @@ const PLAUSIBLE_MS: std::ops::Range<u64> = 631_152_000_000..4_102_444_800_000;
 const YEAR_9999_MS: u64 = 253_370_764_800_000;
 /// Far beyond any workload clock, and far from overflow.
 const WORKLOAD_MS_MAX: u64 = 1 << 60;
-const FORMATS: [&str; 5] = [
+const FORMATS: [&str; 8] = [
     "%Y-%m-%d %H:%M:%S%.f %z",
     "%Y-%m-%d %H:%M:%S%.f %:z",
     "%Y/%m/%d %H:%M:%S%.f",
     "%Y/%m/%d %H:%M",
     "%d/%b/%Y:%H:%M:%S %z",
+    "%d/%b/%Y:%H:%M:%S%.f",
+    "%Y-%m-%d %I:%M:%S %p",
+    "%Y-%m-%d %I:%M %p",
 ];
+/// How spreadsheets and data frames end a value that is only a date.
+const MIDNIGHTS: [&str; 5] = [
+    " 00:00:00",
+    "T00:00:00",
+    "T00:00:00Z",
+    "T00:00:00.000",
+    "T00:00:00.000Z",
+];
+const BARE_DATE: &str = "a date without a time of day counts as midnight UTC, which hides daily patterns \
+                         (--column date=NAME,time=NAME joins two columns)";
 
 const UTC_NAMES: [&str; 5] = ["UTC", "UT", "GMT", "Z", "Etc/UTC"];
 /// The other names that RFC 2822 defines. Its parser reads any unknown name as UTC.
@@ -94,6 +109,8 @@ pub fn utc(at_ms: u64) -> String {
 #[derive(Default)]
 pub(crate) struct TimeParser {
     choice: Option<Choice>,
+    /// The latest value that was joined from two columns.
+    joined: String,
 }
 
 #[derive(Clone, Copy)]
@@ -105,23 +122,62 @@ struct Choice {
     is_date: bool,
 }
 
+/// A time that was written as text.
+struct Date {
+    at: Timestamp,
+    has_time: bool,
+}
+
 impl TimeParser {
     /// Milliseconds since 1970.
     pub(crate) fn parse(&mut self, cell: Cell<'_>, options: &Options) -> Result<u64, Error> {
-        cell.parse(|text| {
-            let at_ms = match (&options.time_format, Decimal::parse(text)) {
-                (None, Some(number)) => self.unit(number, text, cell, options.epoch)?.to_ms(number),
-                (Some(format), _) => since_1970(formatted(format, text)?),
-                (None, None) => since_1970(date(text)?),
-            };
-            let end_ms = match options.epoch {
-                Epoch::Workload => WORKLOAD_MS_MAX,
-                _ => YEAR_9999_MS,
-            };
-            at_ms
-                .filter(|ms| *ms < end_ms)
-                .ok_or_else(|| Problem::value(text, "a time from 1970 to 9998"))
-        })
+        let Some((second, is_tie)) = cell.second() else {
+            return cell.parse(|text| self.read(text, cell, options));
+        };
+        let (one, other) = (cell.parse(Ok)?, second.parse(Ok).unwrap_or_default());
+        let (day, time) = match is_time_of_day(one) {
+            true => (without_midnight(other), one),
+            false if is_tie => (without_midnight(one), other),
+            false => (one, other),
+        };
+        if is_day(day) && is_time_of_day(time) {
+            let mut joined = std::mem::take(&mut self.joined);
+            joined.clear();
+            joined.extend([day, if time.as_bytes()[1] == b':' { " 0" } else { " " }, time]);
+            let at_ms = self.read(&joined, cell, options);
+            self.joined = joined;
+            return at_ms.map_err(|problem| cell.error(problem));
+        }
+        match (is_tie, self.joined.is_empty()) {
+            (false, _) => cell.parse(|text| self.read(text, cell, options)),
+            (true, true) => Err(cell.ambiguous_with(second, "timestamp_ms")),
+            (true, false) => Err(cell.error(Problem::value(
+                &format!("{day} {time}"),
+                "a date and a time of day",
+            ))),
+        }
+    }
+
+    fn read(&mut self, text: &str, cell: Cell<'_>, options: &Options) -> Result<u64, Problem> {
+        let since_1970 = |date: Date| {
+            if !date.has_time {
+                cell.warn(BARE_DATE);
+            }
+            u64::try_from(date.at.as_millisecond()).ok()
+        };
+        let at_ms = match (&options.time_format, Decimal::parse(text)) {
+            (None, Some(number)) => self.unit(number, text, cell, options.epoch)?.to_ms(number),
+            (Some(format), _) => since_1970(formatted(format, text)?),
+            (None, None) if is_time_of_day(text) => return Err(Problem::NoDate(excerpt(text))),
+            (None, None) => since_1970(date(text)?),
+        };
+        let end_ms = match options.epoch {
+            Epoch::Workload => WORKLOAD_MS_MAX,
+            _ => YEAR_9999_MS,
+        };
+        at_ms
+            .filter(|ms| *ms < end_ms)
+            .ok_or_else(|| Problem::value(text, "a time from 1970 to 9998"))
     }
 
     fn unit(
@@ -171,11 +227,27 @@ impl TimeParser {
     }
 }
 
-fn since_1970(time: Timestamp) -> Option<u64> {
-    u64::try_from(time.as_millisecond()).ok()
+fn is_time_of_day(text: &str) -> bool {
+    let starts_so = matches!(
+        text.as_bytes(),
+        [b'0'..=b'9', b':', ..] | [b'0'..=b'9', b'0'..=b'9', b':', ..]
+    );
+    starts_so && !text.contains('/')
 }
 
-fn date(text: &str) -> Result<Timestamp, Problem> {
+/// Whether `text` may be a date without a time. Of numbers, only those like 20260310 may.
+fn is_day(text: &str) -> bool {
+    !text.is_empty() && !text.contains(':') && (text.len() == 8 || Decimal::parse(text).is_none())
+}
+
+fn without_midnight(day: &str) -> &str {
+    MIDNIGHTS
+        .iter()
+        .find_map(|midnight| day.strip_suffix(midnight))
+        .unwrap_or(day)
+}
+
+fn date(text: &str) -> Result<Date, Problem> {
     let invalid = || {
         Problem::value(
             text,
@@ -195,16 +267,20 @@ fn date(text: &str) -> Result<Timestamp, Problem> {
             .to_numeric_offset()
             .map_or_else(|| offset_of(zone, text), Ok)?;
         let civil = pieces.date().to_datetime(pieces.time().unwrap_or_default());
-        return offset.to_timestamp(civil).map_err(|_| invalid());
+        let (at, has_time) = (
+            offset.to_timestamp(civil).map_err(|_| invalid())?,
+            pieces.time().is_some(),
+        );
+        return Ok(Date { at, has_time });
     }
     let mut known = FORMATS
         .iter()
         .filter_map(|format| formatted(format, bare.trim_matches(['[', ']'])).ok());
     // `%Y` would take the 01 of 01/02/26 for a year.
-    if let Some(time) = known.find(|time| *time >= Timestamp::UNIX_EPOCH) {
-        return Ok(time);
+    if let Some(date) = known.find(|date| date.at >= Timestamp::UNIX_EPOCH) {
+        return Ok(date);
     }
-    let time = rfc2822::DateTimeParser::new()
+    let at = rfc2822::DateTimeParser::new()
         .parse_timestamp(text)
         .map_err(|_| invalid())?;
     let zone = text
@@ -212,18 +288,20 @@ fn date(text: &str) -> Result<Timestamp, Problem> {
         .next()
         .and_then(|date| date.split_whitespace().next_back());
     let unknown = zone.filter(|zone| !zone.starts_with(['+', '-']) && !is_among(zone, &RFC_2822_ZONES));
-    offset_of(unknown, text).map(|_| time)
+    offset_of(unknown, text).map(|_| Date { at, has_time: true })
 }
 
-fn formatted(format: &str, text: &str) -> Result<Timestamp, Problem> {
+fn formatted(format: &str, text: &str) -> Result<Date, Problem> {
     let invalid = |_| Problem::value(text, "a date in the format of --time-format");
     let parsed = strtime::parse(format, text).map_err(invalid)?;
-    parsed.to_timestamp().or_else(|_| {
+    let at = parsed.to_timestamp().or_else(|_| {
         let civil = parsed.to_datetime().map_err(invalid)?;
         offset_of(parsed.iana_time_zone(), text)?
             .to_timestamp(civil)
             .map_err(invalid)
-    })
+    })?;
+    let has_time = parsed.hour().is_some() || parsed.timestamp().is_some();
+    Ok(Date { at, has_time })
 }
 
 /// The offset of a date that states none. Without a zone it is UTC, and other zones are refused: a file must

@@ -19,28 +19,33 @@ pub(crate) const COLUMNS: [Column; 6] = [
         "timestamp ts datetime epoch unixtime unixtimestamp eventtime timestamputc timeutc timeiso8601",
         "time date t at when createdat timelocal",
     )
+    .with_parts("day timeofday eventdate logdate logtime dateutc")
     .with_units(NANOSECONDS),
-    Column::new("user_id", "userid user uid username", "client clientid")
+    Column::new("user_id", "userid user uid username", "client clientid cip")
         .optional("all rows have one user")
         .shared(),
     Column::new(
         "data_id",
         "dataid key objectkey objectid",
-        "object item itemid resource path url uri",
+        "object item itemid resource path url uri csuristem csuri",
     ),
     Column::new(
         "op",
         "op operation",
-        "method httpmethod requestmethod verb command cmd action",
+        "method httpmethod requestmethod verb command cmd action csmethod",
     )
     .optional("every row is a read"),
-    Column::new("size", "size valuesize", "bytes length contentlength bytessent")
-        .with_units(BYTES)
-        .optional("sizes are 0"),
+    Column::new(
+        "size",
+        "size valuesize",
+        "bytes length contentlength bytessent scbytes",
+    )
+    .with_units(BYTES)
+    .optional("sizes are 0"),
     Column::new(
         "origin",
         "origin clientzone clientregion",
-        "zone az region location site dc datacenter source",
+        "zone az region location site dc datacenter source xedgelocation",
     ),
 ];
 

@@ -118,9 +118,9 @@ impl RoundTrips {
     /// The unit of a square matrix is in its corner.
     fn insert_matrix_row(&mut self, row: Row<'_>, header: &[String]) -> Result<(), Error> {
         let unit = TIME.unit_in(&header[0]);
-        let from = row.at(Position { index: 0, unit }).name()?;
+        let from = row.at(Position::new(0, unit)).name()?;
         for (index, to) in header.iter().enumerate().skip(1) {
-            let time = row.at(Position { index, unit });
+            let time = row.at(Position::new(index, unit));
             if !is_missing(time.text()?) {
                 self.insert_cell([from, to], time, row.line)?;
             }

@@ -136,6 +136,68 @@ fn times_are_read_in_all_usual_forms() {
 }
 
 #[test]
+fn a_date_and_a_time_of_day_are_joined() {
+    let mapped = |names: &[&str]| Options {
+        columns: names.iter().map(|&name| ("timestamp_ms", name.into())).collect(),
+        ..options()
+    };
+    let formatted = Options {
+        time_format: Some("%d/%m/%Y %H:%M".into()),
+        ..options()
+    };
+    for (names, values, options) in [
+        ("date,time", "2026-01-01,08:05:00", options()),
+        ("Time,Date", "8:05,2026/01/01", options()),
+        ("date,time", "2026-01-01 00:00:00,8:05:00 AM", options()),
+        ("date,time_utc", "20260101,08:05:00.000", options()),
+        ("log_date,log_time", "2026-01-01,09:05:00+01:00", options()),
+        ("date,time", "2026-01-01,08:05:00", mapped(&["date"])),
+        ("Tag,Zeit", "2026-01-01,08:05:00", mapped(&["Tag", "Zeit"])),
+        ("date,time", "01/01/2026,08:05", formatted),
+        ("timestamp,time", "2026-01-01T08:05:00Z,00:00:02", options()),
+        ("timestamp,time", "1767254700,00:00:02", options()),
+    ] {
+        let file = format!("{names},key,origin,user,op,size\n{values},k,o,u,get,1\n");
+        assert_eq!(
+            log(file, &options).unwrap()[0].timestamp_ms,
+            1_767_254_700_000,
+            "{values}"
+        );
+        assert_eq!(options.reporter.warnings(), [""; 0]);
+    }
+    let json = r#"{"date": "2026-01-01", "time": "08:05", "key": "k", "origin": "o"}"#;
+    assert_eq!(log(json, &options()).unwrap()[0].timestamp_ms, 1_767_254_700_000);
+}
+
+#[test]
+fn half_a_time_is_never_completed_in_silence() {
+    for (rows, message) in [
+        (
+            "date,time\nk,o,2026-01-01,153",
+            "both \"date\" and \"time\" could be",
+        ),
+        (
+            "date,time\nk,o,2026-01-01,08:05\nk,o,2026-01-01,",
+            "line 3: date: \"2026-01-01 \" is not a date and",
+        ),
+        ("time\nk,o,08:05:00", "a time of day without a date"),
+    ] {
+        assert_has(
+            log(format!("key,origin,{rows}\n"), &options()).unwrap_err(),
+            message,
+        );
+    }
+    for (format, date) in [(None, "2026-01-01"), (Some("%d.%m.%Y"), "01.01.2026")] {
+        let options = Options {
+            time_format: format.map(Into::into),
+            ..options()
+        };
+        log(format!("date,key,origin\n{date},k,o\n"), &options).unwrap();
+        assert_has(options.reporter.warnings().concat(), "counts as midnight");
+    }
+}
+
+#[test]
 fn milliseconds_from_zero_stay_milliseconds() {
     let last = |rows, options| {
         log(format!("timestamp_ms,key,origin\n{rows}"), &options)
@@ -257,6 +319,8 @@ fn refusals_name_line_column_and_cause() {
         ),
         (HEADER, "PK\x03\x04", "Excel"),
         (HEADER, "[{", "JSON array"),
+        (HEADER, "{\n", "indented JSON"),
+        (HEADER, "", "line 1: the file has no header"),
     ] {
         assert_has(log(clean().replace(from, to), &options()).unwrap_err(), message);
     }

@@ -5,6 +5,7 @@
 mod logs;
 mod properties;
 mod small_tables;
+mod web_logs;
 
 use godwit_table::{AccessLogEntry, Accesses, Epoch, Input, Options, Reporter};
 
