@@ -1,49 +1,71 @@
 //! Numbered lines of bounded length, ended by LF, CR LF or CR.
 
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use crate::input::{Stream, decode};
 use crate::{Error, Problem};
 
 pub(crate) const LINE_BYTES_MAX: usize = 1 << 20;
+const BUFFER_BYTES: usize = 64 << 10;
 const BOM: &[u8] = "\u{feff}".as_bytes();
 
 pub(crate) struct Lines {
     stream: BufReader<Stream>,
     read_bytes: u64,
     bytes_max: u64,
-    line_bytes_max: usize,
+    cuts_long_lines: bool,
     /// The current line, without its end.
     pub(crate) text: Vec<u8>,
     /// Empty if the file ends within the line.
     pub(crate) end: &'static [u8],
     pub(crate) number: u64,
+    /// The text is a piece of over [`LINE_BYTES_MAX`] bytes, and the next continues its line.
+    pub(crate) is_cut: bool,
+    /// The bytes of the line in earlier pieces.
+    pub(crate) offset: usize,
 }
 
 impl Lines {
     pub(crate) fn new(stream: Stream, bytes_max: u64) -> Result<Self, Error> {
-        let stream = BufReader::with_capacity(64 << 10, decode(stream).map_err(|problem| problem.at(1))?);
+        let stream = BufReader::with_capacity(BUFFER_BYTES, decode(stream).map_err(|problem| problem.at(1))?);
         Ok(Self {
             stream,
             read_bytes: 0,
             bytes_max,
-            line_bytes_max: LINE_BYTES_MAX,
+            cuts_long_lines: false,
             text: Vec::new(),
             end: b"",
             number: 0,
+            is_cut: false,
+            offset: 0,
         })
     }
 
-    pub(crate) fn with_long_lines(self, line_bytes_max: usize) -> Self {
+    /// Yields a long line in pieces, instead of refusing it.
+    pub(crate) fn in_pieces(self) -> Self {
         Self {
-            line_bytes_max,
+            cuts_long_lines: true,
             ..self
         }
     }
 
+    /// The current line and up to `bytes_max` after it, which will be read again.
+    pub(crate) fn look_ahead(&mut self, bytes_max: u64) -> Result<Vec<u8>, Error> {
+        let (mut ahead, empty) = (Vec::new(), BufReader::new(Box::new(io::empty()) as Stream));
+        let read = self.stream.by_ref().take(bytes_max).read_to_end(&mut ahead);
+        read.map_err(|error| Problem::Io(error).at(self.number))?;
+        let seen = [&self.text[..], self.end, &ahead].concat();
+        let rest = std::mem::replace(&mut self.stream, empty);
+        self.stream = BufReader::with_capacity(BUFFER_BYTES, Box::new(Cursor::new(ahead).chain(rest)));
+        Ok(seen)
+    }
+
     /// Moves to the next line, and returns whether there is one.
     pub(crate) fn advance(&mut self) -> Result<bool, Error> {
-        self.number += 1;
+        match std::mem::take(&mut self.is_cut) {
+            true => self.offset += self.text.len(),
+            false => (self.number, self.offset) = (self.number + 1, 0),
+        }
         self.read().map_err(|problem| problem.at(self.number))?;
         Ok(!self.text.is_empty() || !self.end.is_empty())
     }
@@ -69,7 +91,7 @@ impl Lines {
     fn read(&mut self) -> Result<(), Problem> {
         self.text.clear();
         self.end = b"";
-        while self.end.is_empty() {
+        while self.end.is_empty() && !self.is_cut {
             let buffer = self.stream.fill_buf()?;
             if buffer.is_empty() {
                 break;
@@ -82,11 +104,11 @@ impl Lines {
                 None => b"",
             };
             self.stream.consume(length + self.end.len());
-            if self.text.len() > self.line_bytes_max {
-                return Err(match self.line_bytes_max {
-                    LINE_BYTES_MAX => Problem::LongLine,
-                    limit => Problem::limit(limit, "bytes in a line"),
-                });
+            if self.text.len() > LINE_BYTES_MAX {
+                if !self.cuts_long_lines {
+                    return Err(Problem::LongLine);
+                }
+                self.is_cut = self.end.is_empty();
             }
         }
         if self.end == b"\r" && self.stream.fill_buf()?.starts_with(b"\n") {

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use crate::Problem;
+
 const EXCERPT_CHARS: usize = 80;
 
 /// The start of `text`, quoted and with control characters escaped.
@@ -10,6 +12,21 @@ pub fn excerpt(text: &str) -> String {
         Some((end, _)) => format!("{:?}...", &text[..end]),
         None => format!("{text:?}"),
     }
+}
+
+/// An [`excerpt`] for a command line, in quotes only if it needs them.
+pub fn as_argument(text: &str) -> String {
+    let quoted = excerpt(text);
+    let is_plain = |c: char| c.is_alphanumeric() || matches!(c, '.' | '_' | '-');
+    match quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(inner) if inner.chars().all(is_plain) => inner.to_owned(),
+        Some(inner) if !inner.contains('\'') => format!("'{inner}'"),
+        _ => quoted,
+    }
+}
+
+pub(crate) fn utf8(text: &[u8]) -> Result<&str, Problem> {
+    str::from_utf8(text).map_err(|_| Problem::Encoding(excerpt(&String::from_utf8_lossy(text))))
 }
 
 /// `wanted` if it is among `names`, or else the only one that differs from it just in case.

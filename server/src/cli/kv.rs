@@ -97,7 +97,7 @@ pub enum KvVerb {
     Count(super::RangeArgs),
     /// Print the keys and values of a range at one instant, as JSON Lines
     Export(super::RangeArgs),
-    /// Write the keys and values of a CSV or JSON Lines file, replacing existing values
+    /// Write the keys and values of a CSV or JSON file, replacing existing values
     Import(super::ImportArgs),
     /// Show the shard that holds a key, with its range and home
     Locate {

@@ -41,10 +41,10 @@ pub struct CanStopArgs {
 /// Flags of `kv import`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ImportArgs {
-    /// CSV with a header, JSON Lines or a JSON array; - is standard input
+    /// CSV with a header, or JSON in any layout; - is standard input
     #[arg(default_value = "-")]
     pub file: PathBuf,
-    /// The column or field that holds the key, such as id or _id.$oid [default: key]
+    /// The column or field that holds the key, such as id, _id.$oid or users.*.id [default: key]
     #[arg(long, value_name = "NAME")]
     pub key_field: Option<String>,
     /// The column or field that holds the value [default: value; with --key-field, the whole row as JSON]
@@ -63,7 +63,7 @@ pub struct ImportArgs {
     /// The column or field that holds the region to put each entity in
     #[arg(long, value_name = "NAME", requires = "entity_field")]
     pub region_field: Option<String>,
-    /// The column or field that holds each row's expiry: a time, or a TTL under a name such as ttl
+    /// The column or field that holds each row's expiry: a time, or a TTL under a name such as ttl; or none
     #[arg(long, value_name = "NAME")]
     pub expiry_field: Option<String>,
     /// A column or field to neither honour nor store, except within a whole row; may be repeated

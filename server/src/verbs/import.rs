@@ -13,7 +13,7 @@ use super::VerbError;
 use super::bulk::Progress;
 use super::entity::Access;
 use super::import_check::{Destinations, check};
-use super::import_rows::{Records, in_line};
+use super::import_rows::{Records, Source, in_line};
 use super::import_window::Window;
 use super::import_write::{Pace, write};
 use super::text::counted;
@@ -26,9 +26,9 @@ pub(super) async fn import(
     access: Access,
     args: &ImportArgs,
 ) -> Result<(Value, String), VerbError> {
-    let mut destinations = Destinations::new(client);
-    let (stream, counts) = check(&mut destinations, entity, args).await?;
-    let mut records = Records::open(stream, entity, args, Reporter::silent())?;
+    let (mut destinations, source) = (Destinations::new(client), Source::new(args));
+    let (stream, counts) = check(&mut destinations, entity, &source).await?;
+    let mut records = Records::open(stream, entity, &source, Reporter::silent())?;
     // The import's own writes must not draw entities out of their regions.
     let access = args.region_field.as_ref().map_or(access, |_| Access::Passive);
     let (mut window, mut progress) = (Window::default(), Progress::new("imported", "row"));

@@ -14,10 +14,9 @@ use tempfile::SpooledTempFile;
 
 use super::VerbError;
 use super::import_fields::RowError;
-use super::import_rows::{Record, Records, in_line};
+use super::import_rows::{Record, Records, Source, in_line};
 use super::input::{self, STDIN};
 use super::text::counted;
-use crate::cli::ImportArgs;
 use crate::output::notice;
 
 /// A shorter pipe needs no temporary directory, which a container with a read-only root lacks.
@@ -38,10 +37,11 @@ pub(super) struct Counts {
 pub(super) async fn check(
     destinations: &mut Destinations<'_>,
     entity: Option<&str>,
-    args: &ImportArgs,
+    source: &Source,
 ) -> Result<(Box<dyn Read + Send>, Counts), VerbError> {
+    let args = &source.args;
     let (stream, kept) = open_twice(&args.file).map_err(VerbError::in_file(&args.file))?;
-    let mut records = Records::open(stream, entity, args, Reporter::stderr())?;
+    let mut records = Records::open(stream, entity, source, Reporter::stderr())?;
     let (mut counts, mut repeats) = (Counts::default(), Repeats::new());
     let temporary = std::env::temp_dir();
     while let Some(mut record) = records.next()? {

@@ -5,8 +5,11 @@
 use std::borrow::Cow;
 
 use client::entity::EntityError;
-use ml::table::{Content, excerpt, find_name};
+use ml::table::{Content, as_argument, excerpt, find_name};
 use serde::de::IgnoredAny;
+
+/// In a path, the rows of an array or map. As a field of a row, its name in that map.
+pub(super) const EACH_ROW: &str = "*";
 
 /// Why a row makes its file unfit for an import.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +33,7 @@ pub(super) enum RowError {
     #[error("a key must not be empty")]
     EmptyKey,
     #[error(
-        "the field {} is {}, not {expected}; --ignore-field drops it",
+        "the field {} is {}, not {expected}; correct it, or drop it with --ignore-field",
         excerpt(name),
         excerpt(text)
     )]
@@ -41,6 +44,20 @@ pub(super) enum RowError {
     },
     #[error("the field {} may be an expiry; name it in --expiry-field, or in --ignore-field", excerpt(.0))]
     MaybeExpiry(String),
+    #[error(
+        "the field {} may be an expiry. Pass --expiry-field {} to make the keys expire by it, or \
+         --expiry-field none to make them permanent",
+        excerpt(.0),
+        as_argument(.0)
+    )]
+    UndecidedExpiry(String),
+    #[error(
+        "the field {} is not a number of seconds below 31 years. Pass --expiry-field {} if it is a Unix \
+         time, or rename it to ttl_ms if it counts milliseconds",
+        excerpt(.0),
+        as_argument(.0)
+    )]
+    MaybeUnixTime(String),
     #[error(
         "the value is not {encoding}, as the field `{field}` implies; --ignore-field {field} stores it as it is"
     )]
@@ -121,6 +138,10 @@ impl<'a> Raw<'a> {
         }
     }
 
+    fn is_nested(self) -> bool {
+        matches!(self, Self::Json(json) if json.starts_with(['{', '[']))
+    }
+
     /// A string's content, or any other value as it is written.
     pub(super) fn text(self) -> Result<Cow<'a, str>, RowError> {
         Ok(match self {
@@ -156,11 +177,24 @@ impl<'a> Fields<'a> {
         for name in ignored.iter().map(|name| name.to_lowercase()) {
             all.retain(|field| field.name.to_lowercase() != name);
         }
-        Ok(Self {
+        Ok(Self::of_all(all))
+    }
+
+    fn of_all(all: Vec<Field<'a>>) -> Self {
+        Self {
             has_ascii_names: all.iter().all(|field| field.name.is_ascii()),
-            has_objects: all.iter().any(|field| field.raw.object().is_some()),
+            has_objects: all.iter().any(|field| field.raw.is_nested()),
             all,
-        })
+        }
+    }
+
+    /// Adds the row's name in its map as the field [`EACH_ROW`], which is neither stored nor dropped.
+    pub(super) fn with_name(mut self, name: Option<&'a str>) -> Self {
+        self.all.extend(name.map(|name| Field {
+            is_used: true,
+            ..Field::new(EACH_ROW.into(), Raw::Cell(name))
+        }));
+        self
     }
 
     /// Those of a field that is an object.
@@ -176,7 +210,7 @@ impl<'a> Fields<'a> {
         self.all.iter().map(|field| &*field.name)
     }
 
-    /// A field by its name, or else by a path such as `_id.$oid`.
+    /// A field by its name, or else by a path such as `_id.$oid` or `tokens.0`.
     pub(super) fn peek(&self, name: &str) -> Option<Raw<'a>> {
         match self.find(name) {
             Some(index) => Some(self.all[index].raw),
@@ -214,6 +248,25 @@ impl<'a> Fields<'a> {
         unused.map(|field| (&*field.name, field.raw))
     }
 
+    /// The path of the first string, number or literal at any depth that `accepts` takes, given its path and
+    /// its text. It is asked only about those within a field whose name passes `is_wanted`.
+    pub(super) fn find_value(
+        &self,
+        is_wanted: fn(&str) -> bool,
+        accepts: impl Fn(&str, &str) -> bool,
+    ) -> Result<Option<String>, RowError> {
+        for Field { name, raw, .. } in &self.all {
+            let found = match *raw {
+                Raw::Json(json) if raw.is_nested() => find_nested(name, json, is_wanted, &accepts)?,
+                _ => (is_wanted(name) && accepts(name, &raw.text()?)).then(|| name.to_string()),
+            };
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
     fn find(&self, name: &str) -> Option<usize> {
         if self.has_ascii_names && name.is_ascii() {
             let first = self
@@ -232,7 +285,10 @@ impl<'a> Fields<'a> {
     fn follow(&self, path: &str) -> Option<(Raw<'a>, Option<usize>)> {
         let (outer, inner) = self.has_objects.then_some(path)?.split_once('.')?;
         let index = self.find(outer)?;
-        let fields = Self::within(self.all[index].raw)?;
+        let fields = match self.all[index].raw {
+            Raw::Json(json) if json.starts_with('[') => Self::of_all(elements_of(json).ok()?),
+            raw => Self::within(raw)?,
+        };
         Some((fields.peek(inner)?, (fields.all.len() == 1).then_some(index)))
     }
 }
@@ -260,6 +316,66 @@ fn fields_of(json: &str) -> Result<Vec<Field<'_>>, RowError> {
     match fields.windows(2).find(|pair| pair[0].name == pair[1].name) {
         Some(pair) => Err(RowError::Repeated(pair[0].name.to_string())),
         None => Ok(fields),
+    }
+}
+
+/// The elements of a valid array, named by their positions from 0.
+fn elements_of(json: &str) -> Result<Vec<Field<'_>>, RowError> {
+    let (mut rest, mut elements) = (&json[1..], Vec::new());
+    while !rest.trim_start().starts_with(']') {
+        elements.push(Field::new(
+            elements.len().to_string().into(),
+            take_value(&mut rest)?,
+        ));
+    }
+    Ok(elements)
+}
+
+/// [`Fields::find_value`] in the valid object or array of the field `name`. It takes one pass and no
+/// recursion, since a row may be nested to any depth.
+fn find_nested(
+    name: &str,
+    mut rest: &str,
+    is_wanted: fn(&str) -> bool,
+    accepts: impl Fn(&str, &str) -> bool,
+) -> Result<Option<String>, RowError> {
+    struct Level {
+        path_bytes: usize,
+        is_wanted: bool,
+        /// That of the next element, in an array.
+        index: Option<usize>,
+    }
+    let (mut path, mut is_value_wanted, mut levels) = (name.to_owned(), is_wanted(name), Vec::new());
+    loop {
+        rest = rest.trim_start().trim_start_matches([',', ':']).trim_start();
+        if let Some(inside) = rest.strip_prefix(['{', '[']) {
+            levels.push(Level {
+                path_bytes: path.len(),
+                is_wanted: is_value_wanted,
+                index: rest.starts_with('[').then_some(0),
+            });
+            rest = inside;
+        } else {
+            let raw = take_value(&mut rest)?;
+            if is_value_wanted && accepts(&path, &raw.text()?) {
+                return Ok(Some(path));
+            }
+        }
+        while let Some(after) = rest.trim_start().strip_prefix(['}', ']']) {
+            levels.pop();
+            rest = after;
+        }
+        let Some(level) = levels.last_mut() else {
+            return Ok(None);
+        };
+        let step = match &mut level.index {
+            Some(index) => std::mem::replace(index, *index + 1).to_string().into(),
+            // A name with half a surrogate pair is stored like any other.
+            None => take_value(&mut rest)?.text().unwrap_or_default(),
+        };
+        is_value_wanted = level.is_wanted || level.index.is_none() && is_wanted(&step);
+        path.truncate(level.path_bytes);
+        path.extend([".", &step]);
     }
 }
 
@@ -311,6 +427,31 @@ mod tests {
                 .map(|(name, value)| (Cow::from(name), Raw::Json(value)));
             assert_eq!(found, Vec::from_iter(expected), "{json}");
             assert!(fields_of(&json[..json.len() - 1]).is_err(), "{json}");
+        }
+    }
+
+    #[test]
+    fn a_value_is_found_at_any_depth_and_its_path_leads_to_it() {
+        for seed in 0..200 {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let (mut json, mut path) = (r#"{"wanted": 7}"#.to_owned(), "wanted".to_owned());
+            for _ in 0..seed % 6 {
+                let other =
+                    ["7", "{ }", "[[], {}]", r#""]},\"wanted""#, r#"{"wanted": 8}"#][rng.random_range(0..5)];
+                (json, path) = match rng.random() {
+                    true => (format!("[{other} , {json}]"), format!("1.{path}")),
+                    false => (format!(r#"{{"a":{other},"b" : {json} }}"#), format!("b.{path}")),
+                };
+            }
+            let (json, path) = (format!(r#"{{"row": {json}}}"#), format!("row.{path}"));
+            let fields = Fields::of(&Content::Json(&json), &[]).unwrap();
+            let find = |sought| {
+                fields
+                    .find_value(|name| name == "wanted", |_, text| text == sought)
+                    .unwrap()
+            };
+            assert_eq!(fields.peek(&path), Some(Raw::Json("7")), "{json}");
+            assert_eq!((find("7"), find("9")), (Some(path), None), "{json}");
         }
     }
 

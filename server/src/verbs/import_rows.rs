@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 use client::Expiry;
-use ml::table::{Input, Object, Objects, Options, Reporter, excerpt};
+use ml::table::{Input, Object, Objects, Options, Reporter, Wanted, excerpt};
 
 use super::VerbError;
 use super::import_dumps as dumps;
-use super::import_fields::{Fields, Raw, RowError};
+use super::import_expiry as expiries;
+use super::import_fields::{EACH_ROW, Fields, Raw, RowError};
 use super::input::Octets;
 use crate::cli::ImportArgs;
 
@@ -46,6 +47,13 @@ enum Remark {
     IgnoredRegion,
 }
 
+/// The flags of an import, with the paths of fields starting at a row.
+pub(super) struct Source {
+    pub(super) args: ImportArgs,
+    /// The array or map of rows, if a path has named it: `users` for `users.*.id`.
+    place: Option<String>,
+}
+
 /// The records of a file, in bounded memory.
 pub(super) struct Records<'a> {
     objects: Objects,
@@ -65,15 +73,39 @@ struct RowReader<'a> {
     /// Each with its first line.
     remarks: BTreeMap<Remark, u64>,
     dropped: BTreeSet<String>,
-    /// The first field that is stored as data, although its name suggests an expiry.
-    stored_expiry: Option<String>,
+    /// Paths that flags have given another meaning than that of an expiry.
+    no_expiries: Vec<String>,
+}
+
+impl Source {
+    pub(super) fn new(args: &ImportArgs) -> Self {
+        let (mut args, mut place) = (args.clone(), None);
+        let paths = [
+            &mut args.key_field,
+            &mut args.entity_field,
+            &mut args.value_field,
+            &mut args.region_field,
+            &mut args.expiry_field,
+        ];
+        for path in paths.into_iter().flatten().chain(&mut args.ignore_field) {
+            let steps = Vec::from_iter(path.split('.'));
+            let Some(at) = steps.iter().position(|step| *step == EACH_ROW) else {
+                continue;
+            };
+            // A path through another place stays whole, and so names no field.
+            if *place.get_or_insert_with(|| steps[..at].join(".")) == steps[..at].join(".") {
+                *path = steps[(at + 1).min(steps.len() - 1)..].join(".");
+            }
+        }
+        Self { args, place }
+    }
 }
 
 impl<'a> Records<'a> {
     pub(super) fn open(
         stream: Box<dyn Read + Send>,
         target: Option<&'a str>,
-        args: &'a ImportArgs,
+        Source { args, place }: &'a Source,
         reporter: Reporter,
     ) -> Result<Self, VerbError> {
         let options = Options {
@@ -86,17 +118,27 @@ impl<'a> Records<'a> {
             (None, true) => &[&["entity", "entity_key", "value"], &pair],
             (_, false) => &[&pair],
         };
-        let objects = Objects::open_any(Input::new(stream, &args.file, &options), headers)
+        let keys: &[&str] = match (&args.entity_field, &args.key_field) {
+            (Some(name), _) | (None, Some(name)) => &[name.as_str()],
+            (None, None) => &["key", "entity_key", "entity"],
+        };
+        let wanted = Wanted {
+            headers,
+            keys,
+            place: place.as_deref(),
+        };
+        let objects = Objects::open(Input::new(stream, &args.file, &options), wanted)
             .map_err(|error| unreadable(args, error))?;
+        let named = [&args.key_field, &args.entity_field];
         let reader = RowReader {
             target,
             args,
             has_columns: None,
             is_consuls: None,
-            unseen: Vec::from_iter(args.expiry_field.iter().chain(&args.region_field)),
+            unseen: Vec::from_iter(expiry_field(args).into_iter().chain(&args.region_field)),
             remarks: BTreeMap::new(),
             dropped: BTreeSet::new(),
-            stored_expiry: None,
+            no_expiries: Vec::from_iter(named.into_iter().flatten().chain(&args.ignore_field).cloned()),
         };
         Ok(Self { objects, reader })
     }
@@ -128,9 +170,6 @@ impl<'a> Records<'a> {
                 .iter()
                 .map(|(remark, line)| format!("line {line}: {remark}")),
         );
-        notices.extend(self.reader.stored_expiry.iter().map(|name| {
-            format!("warning: the field {name} is only stored, and no key expires by it; see --expiry-field")
-        }));
         if !dropped.is_empty() {
             let names = Vec::from_iter(dropped.iter().take(DROPPED_NAMES_MAX).map(String::as_str)).join(", ");
             let more = if dropped.len() > DROPPED_NAMES_MAX {
@@ -147,7 +186,7 @@ impl<'a> Records<'a> {
 impl RowReader<'_> {
     fn read<'r>(&mut self, object: &Object<'r>) -> Result<Record<'r>, RowError> {
         let args = self.args;
-        let mut fields = Fields::of(&object.content, &args.ignore_field)?;
+        let mut fields = Fields::of(&object.content, &args.ignore_field)?.with_name(object.name);
         self.unseen.retain(|name| fields.peek(name).is_none());
         let mut record = Record {
             line: object.line,
@@ -158,8 +197,8 @@ impl RowReader<'_> {
             is_leased: false,
             expiry: Expiry::Never,
         };
-        if let Some(name) = &args.expiry_field {
-            record.expiry = dumps::take_expiry_in(&mut fields, name)?;
+        if let Some(name) = expiry_field(args) {
+            record.expiry = expiries::take_named(&mut fields, name)?;
         }
         let has_key = fields.has("key") || fields.has("entity_key");
         let is_pair = !has_default_fields(args) || has_key && fields.has("value");
@@ -171,20 +210,25 @@ impl RowReader<'_> {
                 let key = self.prefixed(Cow::Owned(name.into()))?;
                 record.pairs.push((key, piece(raw.text()?)));
             }
-            self.note_stored(&fields);
+            self.refuse_possible_expiry(&fields)?;
             return Ok(record);
         }
         let key = self.take_key(&mut fields, record.entity.is_some())?;
         let value = self.take_value(&mut fields, object)?;
+        let mut known = None;
         if is_dump(args, &fields) {
             record.is_leased = dumps::take_lease(&mut fields);
             if args.expiry_field.is_none() {
-                record.expiry = dumps::take_expiry(&mut fields)?;
+                known = expiries::take_known(&mut fields)?;
             }
         }
-        match value_field(args) {
-            Some(_) => self.drop_unused(&fields)?,
-            None => self.note_stored(&fields),
+        match known {
+            Some(expiry) => record.expiry = expiry,
+            None if record.is_leased => {}
+            None => self.refuse_possible_expiry(&fields)?,
+        }
+        if value_field(args).is_some() {
+            self.drop_unused(&fields)?;
         }
         (record.key, record.pairs) = (Some(key.clone()), vec![(key, value)]);
         Ok(record)
@@ -305,7 +349,7 @@ impl RowReader<'_> {
             .unused()
             .filter(|(name, raw)| raw.is_filled() && !is_region(name))
         {
-            if dumps::suggests_expiry(name) {
+            if self.args.expiry_field.as_deref() != Some(expiries::NONE) && expiries::suggests_expiry(name) {
                 return Err(RowError::MaybeExpiry(name.to_owned()));
             }
             if self.dropped.len() <= DROPPED_NAMES_MAX {
@@ -315,12 +359,12 @@ impl RowReader<'_> {
         Ok(())
     }
 
-    fn note_stored(&mut self, fields: &Fields<'_>) {
-        if self.stored_expiry.is_none() && self.args.expiry_field.is_none() {
-            let mut filled = fields.unused().filter(|(_, raw)| raw.is_filled());
-            let found = filled.find(|(name, _)| dumps::suggests_expiry(name));
-            self.stored_expiry = found.map(|(name, _)| excerpt(name));
+    fn refuse_possible_expiry(&self, fields: &Fields<'_>) -> Result<(), RowError> {
+        if self.args.expiry_field.is_some() {
+            return Ok(());
         }
+        let possible = expiries::find_possible(fields, &self.no_expiries)?;
+        possible.map_or(Ok(()), |path| Err(RowError::UndecidedExpiry(path)))
     }
 
     fn remark(&mut self, remark: Remark, line: u64) {
@@ -355,6 +399,10 @@ fn value_field(args: &ImportArgs) -> Option<&str> {
     args.value_field
         .as_deref()
         .or(args.key_field.is_none().then_some("value"))
+}
+
+fn expiry_field(args: &ImportArgs) -> Option<&String> {
+    args.expiry_field.as_ref().filter(|name| *name != expiries::NONE)
 }
 
 fn has_default_fields(args: &ImportArgs) -> bool {

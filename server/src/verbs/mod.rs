@@ -31,6 +31,7 @@ mod import;
 mod import_check;
 mod import_dumps;
 mod import_entities;
+mod import_expiry;
 mod import_fields;
 mod import_rows;
 mod import_window;

@@ -46,6 +46,17 @@ async fn an_expiry_is_honoured_in_each_spelling() {
         ("", row(&format!(r#""expiration": {end_s}"#))),
         ("", row(&format!(r#""expiration": "{date}""#))),
         ("", row(r#""expiration": 4000000000, "expirationTtl": "3600""#)),
+        ("", row(&format!(r#""expireAt": {{"$date": "{date}"}}"#))),
+        ("", row(&format!(r#""ttl": {{"N": "{end_s}"}}"#))),
+        (
+            "--expiry-field ttl.N",
+            row(&format!(r#""ttl": {{"N": "{end_s}"}}"#)),
+        ),
+        ("--expiry-field expires_in", row(r#""expires_in": 3600"#)),
+        (
+            "--expiry-field meta.ttl_ms",
+            row(r#""meta": {"ttl_ms": 3600000}"#),
+        ),
         ("", "Key;Value;TTL\nk;v;3600.0".to_owned()),
         ("--key-field key", row(r#""ttl": 3600"#)),
         (
@@ -67,7 +78,10 @@ async fn an_expiry_is_honoured_in_each_spelling() {
         ("", row(r#""ttl": -1"#)),
         ("", row(r#""expiration": null"#)),
         ("--ignore-field ttl", row(r#""ttl": 0"#)),
-        ("--key-field card", format!("card,expiration\nk,{date}")),
+        (
+            "--key-field card --expiry-field none",
+            format!("card,expiration\nk,{date}"),
+        ),
     ] {
         assert_eq!(expiry(flags, &rows), None, "{rows}");
     }
@@ -79,13 +93,105 @@ async fn an_expiry_is_honoured_in_each_spelling() {
 }
 
 #[tokio::test]
-async fn an_expiry_that_is_only_stored_is_named() {
+async fn a_possible_expiry_is_refused_until_a_flag_decides() {
     let (_cluster, sh) = one_host().await;
     sh.run("g collection create sessions");
-    for flags in ["--key-field id", "--collection sessions --entity-field id"] {
-        let script = import(flags, "id,user,ttl\n1,ann,600");
-        sh.expect(0, "\"ttl\" is only stored", &script);
+    let (whole, part) = (
+        "--key-field Item.id.S",
+        "--key-field Item.id.S --value-field Item.id.S",
+    );
+    let item = r#"{"Item": {"id": {"S": "k"}, "ttl": {"N": "4000000000"}}}"#;
+    let row = |fields: &str| format!(r#"{{"key": "k", {fields}}}"#);
+    let at = |value: &str| row(&format!(r#""meta": {{"expiresAt": {value}}}"#));
+    let mut cases = vec![
+        (whole, item.to_owned(), "Item.ttl"),
+        (part, item.to_owned(), "Item.ttl"),
+        ("--key-field id", "id,ttl\nk,4000000000".to_owned(), "ttl"),
+        (
+            "",
+            row(r#""value": {"cookie": {"expires": 4000000000000}}"#),
+            "value.cookie.expires",
+        ),
+        (
+            "--key-field key",
+            row(r#""tokens": [{"valid_until": 4e9}]"#),
+            "tokens.0.valid_until",
+        ),
+    ];
+    cases.extend(
+        [
+            "4000000000000000",
+            r#""2096-10-02 07:06:40 UTC""#,
+            r#"{"$date": "2096-10-02T07:06:40Z"}"#,
+            r#"{"$date": {"$numberLong": "4000000000000"}}"#,
+            r#"{"timestampValue": "2096-10-02T08:06:40+01:00"}"#,
+            r#"{"__datatype__": "timestamp", "value": {"_seconds": 4000000000, "_nanoseconds": 0}}"#,
+        ]
+        .map(|value| ("--key-field key", at(value), "meta.expiresAt")),
+    );
+    let expiry = |flags: String, rows: &str| {
+        sh.run(&import(&flags, rows));
+        let pair = &sh.json("g kv get k --json; g kv delete k >&2")["pair"];
+        pair["expires_at_ms"].as_u64()
+    };
+    for (flags, rows, path) in cases {
+        sh.expect(
+            1,
+            &format!("Pass --expiry-field {path} to"),
+            &import(flags, &rows),
+        );
+        assert_eq!(sh.run("g kv count"), "0\n");
+        let found = expiry(format!("{flags} --expiry-field {path}"), &rows);
+        assert_eq!(found, Some(4_000_000_000_000), "{rows}");
     }
+    for (flags, rows) in [
+        (format!("{part} --expiry-field none"), item.to_owned()),
+        (format!("{whole} --ignore-field item.ttl"), item.to_owned()),
+        ("--key-field key".to_owned(), at(r#"null, "expired": false"#)),
+        (
+            "--key-field key --expiry-field meta.expiresAt".to_owned(),
+            at(r#"{"NULL": true}"#),
+        ),
+        (String::new(), row(r#""ttl": -1, "value": {"expires": 4e9}"#)),
+    ] {
+        assert_eq!(expiry(flags, &rows), None, "{rows}");
+    }
+    let with_unit = import(
+        "--key-field key --expiry-field ttl",
+        &row(r#""ttl": {"value": 3, "unit": "d"}"#),
+    );
+    sh.expect(1, "not a positive number of seconds", &with_unit);
+
+    let (columns, table) = ("--collection sessions --entity-field id", "id,ttl\n1,600");
+    sh.expect(1, "--expiry-field ttl", &import(columns, table));
+    sh.run(&import(&format!("{columns} --expiry-field none"), table));
+    assert_eq!(sh.run("g kv get --entity sessions/1 ttl"), "600\n");
+}
+
+#[tokio::test]
+async fn the_rows_within_an_indented_export_are_imported() {
+    let (_cluster, sh) = one_host().await;
+    let scan = json!({ "Items": [{ "id": { "S": "a" }, "color": { "S": "red" } }], "Count": 1 });
+    sh.run(&import(
+        "--key-field id.S --value-field color.S",
+        &format!("{scan:#}"),
+    ));
+    assert_eq!(sh.run("g kv scan"), "a\tred\n");
+
+    let collections = json!({ "users": { "u1": { "name": "Ann" } }, "cars": { "c1": { "seats": 2 } } });
+    let dump = json!({ "__collections__": collections });
+    let (dump, users) = (format!("{dump:#}"), "'__collections__.users.*'");
+    sh.expect(1, users, &import("", &dump));
+    sh.run(&import(&format!("--key-field {users}"), &dump));
+    assert_eq!(sh.json("g kv get u1"), json!({ "name": "Ann" }));
+    sh.run(&import("--key-field '__collections__.cars.*.seats'", &dump));
+    assert_eq!(sh.json("g kv get 2"), json!({ "seats": 2 }));
+    sh.run("g collection create users");
+    sh.run(&import(
+        &format!("--collection users --entity-field {users}"),
+        &dump,
+    ));
+    assert_eq!(sh.run("g kv scan --entity users/u1"), "name\tAnn\n");
 }
 
 #[tokio::test]

@@ -2,7 +2,6 @@
 
 pub(crate) mod accesses;
 pub(crate) mod addresses;
-mod array;
 pub(crate) mod objects;
 pub(crate) mod places;
 pub(crate) mod round_trips;

@@ -7,36 +7,50 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
-use super::array::Array;
 use crate::columns::list;
 use crate::input::Context;
+use crate::json::Rows;
 use crate::lines::Lines;
 use crate::record::{Dialect, Record};
 use crate::table::{COLUMNS_MAX, TITLE_LINES_MAX, split_line};
+use crate::text::utf8;
 use crate::{Error, Input, Problem, excerpt, find_name};
 
-/// Fits the largest value of any cluster, with every byte written as `\u0000`.
-const JSON_LINE_BYTES_MAX: usize = 288 << 20;
-
-/// The rows of CSV, JSON Lines or a JSON array of any length.
+/// The rows of CSV or JSON of any length.
 pub struct Objects {
-    lines: Lines,
     context: Context,
-    /// `None` for JSON.
-    header: Option<Header>,
-    array: Option<Array>,
-    /// The current row of CSV.
+    format: Format,
+}
+
+enum Format {
+    Csv(Csv),
+    Json(Rows),
+}
+
+struct Csv {
+    lines: Lines,
+    header: Header,
+    /// The current row.
     record: Record,
-    /// The current element of an array.
-    element: String,
-    /// The current line is data that has not been returned.
-    is_pending: bool,
+}
+
+/// How to recognize the rows. Names match in any case.
+#[derive(Clone, Copy)]
+pub struct Wanted<'a> {
+    /// Sets of columns. The header of CSV is the first line that has one of them. An error names the last.
+    pub headers: &'a [&'a [&'a str]],
+    /// Fields or paths, one of which a row of JSON has. An error names the first.
+    pub keys: &'a [&'a str],
+    /// The path of the array or map that holds the rows of JSON, if the user has given it.
+    pub place: Option<&'a str>,
 }
 
 /// One row.
 pub struct Object<'a> {
     /// Its first line, from 1.
     pub line: u64,
+    /// Its name in the map of JSON that holds it.
+    pub name: Option<&'a str>,
     /// Its fields.
     pub content: Content<'a>,
 }
@@ -70,106 +84,91 @@ struct Header {
 }
 
 impl Objects {
-    /// Reads up to the first row. The header of CSV is the first line that names all `required` columns, in any case.
-    pub fn open(input: Input, required: &[&str]) -> Result<Self, Error> {
-        Self::open_any(input, &[required])
-    }
-
-    /// The same with several sets of columns, of which a header needs one. An error names the last.
-    pub fn open_any(input: Input, required: &[&[&str]]) -> Result<Self, Error> {
-        let mut objects = Self {
-            lines: Lines::new(input.stream, u64::MAX)?.with_long_lines(JSON_LINE_BYTES_MAX),
-            context: input.context,
-            header: None,
-            array: None,
-            record: Record::default(),
-            element: String::new(),
-            is_pending: false,
+    /// Reads up to the first row.
+    pub fn open(input: Input, wanted: Wanted<'_>) -> Result<Self, Error> {
+        let (mut lines, context) = (Lines::new(input.stream, u64::MAX)?.in_pieces(), input.context);
+        lines.advance_to_content()?;
+        let is_json = match lines.text.trim_ascii() {
+            [] | [b'{', ..] => true,
+            [b'[', rest @ ..] => matches!(rest.trim_ascii_start(), [] | [b']' | b'{', ..]),
+            _ => false,
         };
-        if objects.lines.advance_to_content()? {
-            match objects.lines.text.trim_ascii() {
-                [b'{', ..] => objects.is_pending = true,
-                [b'[', rest @ ..] if matches!(rest.trim_ascii_start(), [] | [b']'] | [b'{', ..]) => {
-                    objects.array = Some(Array::new());
-                }
-                _ => objects.header = Some(objects.find_header(required)?),
-            }
-        }
-        Ok(objects)
+        let format = match is_json {
+            true => Format::Json(Rows::open(lines, wanted, &context)?),
+            false => Format::Csv(Csv {
+                header: find_header(&mut lines, &context, wanted.headers)?,
+                lines,
+                record: Record::default(),
+            }),
+        };
+        Ok(Self { context, format })
     }
 
     /// The next row that holds data.
     pub fn next_object(&mut self) -> Result<Option<Object<'_>>, Error> {
-        if let Some(array) = &mut self.array {
-            let Some((line, text)) = array.next(&mut self.lines, JSON_LINE_BYTES_MAX)? else {
-                return Ok(None);
-            };
-            utf8(&text)
-                .map_err(|problem| problem.at(line))?
-                .clone_into(&mut self.element);
-            let content = Content::Json(&self.element);
-            return Ok(Some(Object { line, content }));
+        match &mut self.format {
+            Format::Csv(csv) => csv.next(&self.context),
+            Format::Json(rows) => rows.next(&self.context),
         }
-        while std::mem::take(&mut self.is_pending) || self.lines.advance_to_content()? {
+    }
+}
+
+impl Csv {
+    fn next(&mut self, context: &Context) -> Result<Option<Object<'_>>, Error> {
+        while self.lines.advance_to_content()? {
             let line = self.lines.number;
-            let Some(header) = &self.header else {
-                let json = utf8(self.lines.text.trim_ascii()).map_err(|problem| problem.at(line))?;
-                let content = Content::Json(json);
-                return Ok(Some(Object { line, content }));
-            };
             self.record.clear();
             self.record
-                .read(&mut self.lines, header.dialect)
+                .read(&mut self.lines, self.header.dialect)
                 .map_err(|problem| problem.at(line))?;
-            if self.record == header.record {
-                self.context.tally(line, "skipped a repeated header", "");
+            if self.record == self.header.record {
+                context.tally(line, "skipped a repeated header", "");
             } else if self.record.filled() > 0 {
-                let content = header
-                    .cells(&self.record, line, &self.context)
-                    .map_err(|problem| problem.at(line))?;
-                return Ok(Some(Object { line, content }));
+                let cells = self.header.cells(&self.record, line, context);
+                let (name, content) = (None, cells.map_err(|problem| problem.at(line))?);
+                return Ok(Some(Object { line, name, content }));
             }
         }
-        self.context.finish();
+        context.finish();
         Ok(None)
     }
+}
 
-    fn find_header(&mut self, required: &[&[&str]]) -> Result<Header, Error> {
-        let (mut widest, mut widest_line) = (Record::default(), self.lines.number);
-        let (first_line, mut json_line) = (self.lines.number, None);
-        for _ in 0..TITLE_LINES_MAX {
-            let (text, line) = (&self.lines.text, self.lines.number);
-            if matches!(text.trim_ascii(), [b'{', ..] | [b'['] | [b'[', b'{', ..]) {
-                json_line.get_or_insert(line);
-            }
-            if text.len() > crate::lines::LINE_BYTES_MAX {
-                return Err(Problem::LongLine.at(line));
-            }
-            if let Some(header) = required.iter().find_map(|names| Header::parse(text, names)) {
-                // The wide line is the real header, and this one is data that happens to hold the names.
-                if widest.filled() >= header.record.filled() {
-                    break;
-                }
-                return header.check().map_err(|problem| problem.at(line));
-            }
-            for (_, record) in readings(text) {
-                if record.filled() > widest.filled() {
-                    (widest, widest_line) = (record, line);
-                }
-            }
-            self.context.tally(line, "skipped text above the table", text);
-            if !self.lines.advance_to_content()? {
+fn find_header(lines: &mut Lines, context: &Context, required: &[&[&str]]) -> Result<Header, Error> {
+    let (mut widest, mut widest_line) = (Record::default(), lines.number);
+    let (first_line, mut json_line) = (lines.number, None);
+    for _ in 0..TITLE_LINES_MAX {
+        let (text, line) = (&lines.text, lines.number);
+        if matches!(text.trim_ascii(), [b'{', ..] | [b'['] | [b'[', b'{', ..]) {
+            json_line.get_or_insert(line);
+        }
+        if text.len() > crate::lines::LINE_BYTES_MAX {
+            return Err(Problem::LongLine.at(line));
+        }
+        if let Some(header) = required.iter().find_map(|names| Header::parse(text, names)) {
+            // The wide line is the real header, and this one is data that happens to hold the names.
+            if widest.filled() >= header.record.filled() {
                 break;
             }
+            return header.check().map_err(|problem| problem.at(line));
         }
-        if let Some(line) = json_line {
-            return Err(Problem::BeforeJson(line).at(first_line));
+        for (_, record) in readings(text) {
+            if record.filled() > widest.filled() {
+                (widest, widest_line) = (record, line);
+            }
         }
-        let wanted = required.last().copied().unwrap_or_default();
-        let wanted = Vec::from_iter(wanted.iter().map(|name| excerpt(name))).join(" and ");
-        let found = list(widest.texts().iter());
-        Err(Problem::MissingFields { wanted, found }.at(widest_line))
+        context.tally(line, "skipped text above the table", text);
+        if !lines.advance_to_content()? {
+            break;
+        }
     }
+    if let Some(line) = json_line {
+        return Err(Problem::BeforeJson(line).at(first_line));
+    }
+    let wanted = required.last().copied().unwrap_or_default();
+    let wanted = Vec::from_iter(wanted.iter().map(|name| excerpt(name))).join(" and ");
+    let found = list(widest.texts().iter());
+    Err(Problem::MissingFields { wanted, found }.at(widest_line))
 }
 
 impl Header {
@@ -233,10 +232,6 @@ fn readings(text: &[u8]) -> impl Iterator<Item = (Dialect, Record)> {
         .filter_map(|dialect| Some((dialect, split_line(text, dialect)?)))
 }
 
-fn utf8(text: &[u8]) -> Result<&str, Problem> {
-    str::from_utf8(text).map_err(|_| Problem::Encoding(excerpt(&String::from_utf8_lossy(text))))
-}
-
 #[cfg(test)]
 mod tests {
     use rand::{RngExt, SeedableRng};
@@ -245,7 +240,12 @@ mod tests {
     use super::*;
 
     fn read(text: &[u8]) -> Result<Vec<Value>, Error> {
-        let mut objects = Objects::open(Input::copy(text, "rows")?, &["id"])?;
+        let wanted = Wanted {
+            headers: &[&["id"]],
+            keys: &["id"],
+            place: None,
+        };
+        let mut objects = Objects::open(Input::copy(text, "rows")?, wanted)?;
         let mut rows = Vec::new();
         while let Some(object) = objects.next_object()? {
             rows.push(serde_json::from_str(&object.content.json()).unwrap());
