@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use client::proto::{InitRequest, ShardsRequest};
+use client::proto::{InitRequest, SecurityMode, ShardsRequest};
 use client::{AdminClient, Client, ClientConfig, StaleAnswers};
 use godwit_console::Console;
 use godwit_localcluster::{Certificates, ClusterError, HostSpec, LocalCluster};
@@ -48,6 +48,10 @@ pub(crate) async fn run(
             cluster.add(&program, host, certificates)?;
         }
         make_ready(&cluster, &request).await?;
+        if certificates.is_some() {
+            require_credentials(&cluster).await?;
+        }
+        wait_until_readable(&cluster).await?;
         serve(&cluster, args, &layout, certs_dir, &etcd, out).await
     };
     let outcome = tokio::select! {
@@ -185,9 +189,23 @@ async fn make_ready(cluster: &LocalCluster, request: &InitRequest) -> Result<(),
     };
     cluster
         .wait_until("the placement group is replicated", is_replicated)
-        .await?;
+        .await
+}
 
-    // After a restart the shard map names homes before they have been elected again.
+/// A cluster that was created without certificates is still in the mode `off`.
+async fn require_credentials(cluster: &LocalCluster) -> Result<(), ClusterError> {
+    let admin = AdminClient::new(cluster.config(cluster.addresses()))?;
+    let is_required = || async {
+        let reply = admin.set_security_mode(SecurityMode::Require).await?;
+        Ok(reply.lagging_hosts.is_empty().then_some(()))
+    };
+    cluster
+        .wait_until("every host requires credentials", is_required)
+        .await
+}
+
+/// After a restart the shard map names homes before they have been elected again.
+async fn wait_until_readable(cluster: &LocalCluster) -> Result<(), ClusterError> {
     for address in cluster.addresses() {
         let serves = || async { Ok(read_through(cluster.config(std::slice::from_ref(address))).await) };
         cluster.wait_until("a read succeeds", serves).await?;

@@ -120,6 +120,23 @@ async fn signals_stop_all_hosts_and_the_data_is_kept() {
 }
 
 #[tokio::test]
+async fn certificates_secure_an_existing_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    Dev::start(directory.path(), "--hosts 3")
+        .await
+        .kv(&["put", "key", "value"]);
+    let dev = Dev::start(directory.path(), "--certs-dir certs").await;
+    let certs = directory.path().join("certs");
+    for address in dev.connect.split(' ').next().unwrap().split(',') {
+        let get = ["kv", "get", "key", "--connect", address];
+        let (code, _, errors) = godwit(&get);
+        assert!(code == Some(1) && errors.contains("requires TLS"), "{errors}");
+        let as_root = ["--deadline-ms=30000", "--certs-dir", certs.to_str().unwrap()];
+        assert_eq!(godwit(&[&get[..], &as_root].concat()).1.trim(), "value");
+    }
+}
+
+#[tokio::test]
 async fn regions_are_apart_and_keep_their_addresses() {
     let directory = tempfile::tempdir().unwrap();
     let mut consoles = Vec::new();
