@@ -146,8 +146,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has certificates, but admits callers without one."
-          description: "Move the clients to TLS, and run `godwit security mode require`."
+          summary: "{{ $labels.instance }} has certificates or a protected keyspace, but admits anyone."
+          description: "Give every host certificates, move the clients to TLS, and run `godwit security mode require`."
       - alert: GodwitClockRate
         expr: godwit_alarms{kind="clock"} > 0
         for: 1m

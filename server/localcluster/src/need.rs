@@ -65,6 +65,11 @@ pub const OPENSSL: Need = Need {
     probe: "openssl version",
     remedy: "install openssl",
 };
+/// Acting as another user of the machine.
+pub const OTHER_USERS: Need = Need {
+    probe: "setpriv --reuid 65534 true && test $(id -u) = 0",
+    remedy: "install setpriv, from util-linux, and run as root",
+};
 /// Evaluates the alerts and the dashboard.
 pub const PROMETHEUS: Need = Need {
     probe: "prometheus --version && promtool --version",

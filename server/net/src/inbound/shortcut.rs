@@ -49,6 +49,11 @@ impl Shortcut {
         };
         (shortcut, listener)
     }
+
+    /// Whether a connection that was accepted from `remote` came through a shortcut.
+    pub fn is_origin_of(remote: SocketAddr) -> bool {
+        matches!(remote, SocketAddr::V4(remote) if remote.ip().octets()[0] == 0)
+    }
 }
 
 impl Connector for Shortcut {
@@ -116,6 +121,7 @@ mod tests {
             let (mut stream, remote) = listener.accept().await.unwrap();
             assert_eq!(stream.read_u8().await.unwrap(), 7);
             assert_eq!(matches!(stream, Either::Left(_)), address == socket);
+            assert_eq!(Shortcut::is_origin_of(remote), address != socket);
             remotes.push(remote);
         }
         assert_ne!(remotes[0], remotes[2]);

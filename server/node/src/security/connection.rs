@@ -44,6 +44,8 @@ pub struct Connection {
     pub(super) presented: OnceLock<Presented>,
     /// The serial number of a certificate from the listener's own CA.
     pub(super) own_ca_serial: OnceLock<String>,
+    /// Whether the caller's socket belongs to a trusted user of this machine, once that was looked up.
+    pub(super) has_trusted_owner: OnceLock<bool>,
     /// The gate will wake it.
     pub(super) is_held: AtomicBool,
     /// The gate has let its bytes pass.
@@ -117,6 +119,7 @@ impl Connection {
             session: OnceLock::new(),
             presented: OnceLock::new(),
             own_ca_serial: OnceLock::new(),
+            has_trusted_owner: OnceLock::new(),
             is_held: false.into(),
             was_admitted: false.into(),
             is_stranger: false.into(),

@@ -10,6 +10,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use super::local_users::check_local_user;
 use super::methods::{self, Need};
 use super::{Actor, Connection, Denied, Event, Security};
 use crate::host::Host;
@@ -32,7 +33,7 @@ fn passed_actor(headers: &HeaderMap) -> Option<Actor> {
 
 impl Security {
     /// Checks a call or stream against its row of the method table.
-    pub(crate) fn admit(
+    fn admit(
         &self,
         connection: &Connection,
         actor: &Actor,
@@ -54,6 +55,29 @@ impl Security {
             false => self.enforce(actor, action, checked),
         }
     }
+}
+
+/// Admits a call or stream at the host's own port. Every one passes through here.
+pub(crate) async fn admit_at_port(
+    host: &Host,
+    connection: &Connection,
+    actor: &Actor,
+    action: &str,
+    need: Option<Need>,
+) -> Result<(), Denied> {
+    let security = host.security();
+    security.admit(connection, actor, action, need)?;
+    let rights = security.rights();
+    let has_credentials = |need| match action {
+        // Below this mode, its target would not refuse what these credentials do not allow.
+        methods::RELAY => rights.auth.mode == Mode::Require,
+        _ => connection.is_tls() && rights.check(actor, need).is_ok(),
+    };
+    if need.is_none_or(|need| !methods::reaches_keyspaces(action, need) || has_credentials(need)) {
+        return Ok(());
+    }
+    let checked = check_local_user(host, connection).await;
+    checked.map_err(|denied| security.refuse(actor, action, denied))
 }
 
 pub(super) async fn admit_http(
@@ -129,7 +153,7 @@ async fn admit_call(host: &Host, head: &mut http::request::Parts) -> Result<Opti
     if ETCD_PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
         return Err(Denied::EtcdApi);
     }
-    security.admit(&connection, &actor, path, need)?;
+    admit_at_port(host, &connection, &actor, path, need).await?;
     let audited = need.is_some_and(Need::is_audited).then(|| {
         passed_actor(&head.headers)
             .filter(|_| actor.is_host())

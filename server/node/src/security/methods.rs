@@ -41,6 +41,16 @@ impl Need {
 /// In place of a list: every method of the service.
 const ALL: &str = "*";
 const JSON_PREFIX: &str = "/v1/";
+pub(super) const RELAY: &str = "relay";
+const EXECUTE_PATH: &str = "/godwit.keyspace.Keyspaces/Execute";
+/// The operators' calls that concern only collections, and that applications make.
+const COLLECTION_PATHS: [&str; 5] = [
+    "/godwit.v1.PlacementAdmin/CreateCollection",
+    "/godwit.v1.PlacementAdmin/CreateConfinedCollection",
+    "/godwit.v1.PlacementAdmin/DeleteCollection",
+    "/godwit.v1.PlacementAdmin/ExplainEntity",
+    "/godwit.v1.PlacementAdmin/CheckCollection",
+];
 
 /// Service, need and methods.
 #[rustfmt::skip]
@@ -122,13 +132,26 @@ pub fn of_path(path: &str) -> Option<Need> {
     row.map(|(_, need, _)| *need)
 }
 
+/// Whether a call or stream could read, change, move or drop a keyspace if its caller's rights went
+/// unchecked.
+pub(super) fn reaches_keyspaces(action: &str, need: Need) -> bool {
+    match need {
+        Need::Nothing => false,
+        // The native protocol does not, but a relayed connection arrives as one of the relaying host's.
+        Need::User => action == RELAY,
+        Need::Role(Admin | Operator | Backup) => !COLLECTION_PATHS.contains(&action),
+        Need::Role(_) => action == EXECUTE_PATH,
+        Need::AdminUser | Need::Host | Need::JoiningHost => true,
+    }
+}
+
 /// The name and the need of the framed stream that begins with a byte.
 pub(crate) fn of_stream(mark: u8) -> Option<(&'static str, Need)> {
     match mark {
         wire::PEER_STREAM => Some(("peer stream", Need::Host)),
         wire::KEYSPACE_STREAM => Some(("keyspace stream", Need::Host)),
         wire::CLIENT_STREAM => Some(("client stream", Need::User)),
-        wire::RELAY => Some(("relay", Need::User)),
+        wire::RELAY => Some((RELAY, Need::User)),
         _ => None,
     }
 }

@@ -8,6 +8,7 @@
 //! rights, replicate  this host's copy of the placement group's users, roles and mode
 //! gate               holding clients back until that copy is confirmed, after a start or a pause
 //! exposure           listeners that are open to a network
+//! local_users        which users of this machine may reach a keyspace without credentials
 //! lost_rights        fetching that copy again when its file is lost
 //! audit              the record of changes, logins and refusals
 //! ```
@@ -25,6 +26,7 @@ mod hashes;
 mod host_api;
 mod layer;
 mod listener;
+mod local_users;
 mod lost_rights;
 pub mod methods;
 mod passwords;
@@ -32,10 +34,12 @@ mod principal;
 mod replicate;
 mod request_ids;
 mod rights;
+mod socket_owner;
 mod tokens;
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use client::Connector;
@@ -51,7 +55,7 @@ pub use exposure::Exposed;
 pub(crate) use exposure::{check_exposure, exposure_warning, watch_exposure};
 pub(crate) use gate::keep_gate;
 pub use hashes::{BCRYPT_COST_MAX, HashScheme};
-pub(crate) use layer::{authorize, pass_actor_on};
+pub(crate) use layer::{admit_at_port, authorize, pass_actor_on};
 pub use listener::ListenerTls;
 pub(crate) use lost_rights::record_rights;
 pub use passwords::PasswordError;
@@ -73,6 +77,8 @@ pub struct Security {
     transport: Arc<dyn Connector>,
     /// The same for callers' requests. The host's own must find out who really answers at its address.
     forwarding: Arc<dyn Connector>,
+    /// Of the host's own port, if that is a loopback socket.
+    loopback_address: OnceLock<SocketAddr>,
     pub(crate) certificates: Option<Certificates>,
     pub(crate) connections: connection::Registry,
     pub(crate) audit: audit::Audit,
@@ -112,6 +118,7 @@ impl Security {
             certificates,
             transport,
             forwarding,
+            loopback_address: OnceLock::new(),
             connections: Default::default(),
             audit: Default::default(),
             installing: Mutex::default(),

@@ -139,6 +139,16 @@ pub enum Denied {
     ClusterUser(String),
     #[error("permission denied: keyspace {0} is served only at listeners that check its own CA")]
     OwnCa(String),
+    #[error(
+        "permission denied: keyspace {0} demands a certificate or a password, so only root and the host's \
+         own user may make this call; use sudo, or secure the cluster (`godwit security mode require`)"
+    )]
+    LocalUser(String),
+    #[error(
+        "this host cannot find the user behind this connection in /proc/net/tcp, and has a keyspace to \
+         protect"
+    )]
+    UnknownOwner,
     #[error("the host has ended this connection")]
     Ended,
     #[error("too many login attempts; try again in a few seconds")]
@@ -173,8 +183,8 @@ impl Denied {
             Plaintext | Anonymous | Password | Token | PasswordChanged | Revoked(_) | Certificate(_)
             | NoUser(_) | Confined(_) | NameRetired(_) => Code::Unauthenticated,
             Throttled => Code::ResourceExhausted,
-            Stale | Joining | RightsLost | Ended => Code::Unavailable,
-            Role(_) | NotHost | Keys(..) | Lease(_) | WebPage | ClusterUser(_) | OwnCa(_) => {
+            Stale | Joining | RightsLost | Ended | UnknownOwner => Code::Unavailable,
+            Role(_) | NotHost | Keys(..) | Lease(_) | WebPage | ClusterUser(_) | OwnCa(_) | LocalUser(_) => {
                 Code::PermissionDenied
             }
             Unknown | EtcdApi => Code::Unimplemented,
@@ -185,7 +195,12 @@ impl Denied {
     pub fn is_temporary(&self) -> bool {
         matches!(
             self,
-            Self::Throttled | Self::Stale | Self::Joining | Self::RightsLost | Self::Ended
+            Self::Throttled
+                | Self::Stale
+                | Self::Joining
+                | Self::RightsLost
+                | Self::Ended
+                | Self::UnknownOwner
         )
     }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -172,7 +173,7 @@ pub async fn run(
     let ran = host::run_with(config, address.clone(), listener, env, shutdown, |node| {
         let host = &node.host;
         print_address(&address);
-        start_security(host, exposed);
+        start_security(host, bound, exposed);
         host.spawn(follow_memory_limit(host.clone(), given, memory::available_bytes));
         if let Some(warning) = host.version_hold_warning() {
             tracing::warn!("{warning}");
@@ -199,7 +200,8 @@ pub async fn run(
     })
 }
 
-fn start_security(host: &host::Host, exposed: Option<String>) {
+fn start_security(host: &host::Host, bound: SocketAddr, exposed: Option<String>) {
+    host.security().note_bound_address(bound);
     if let Some(address) = exposed {
         host.spawn(crate::security::watch_exposure(host.clone(), address));
     }

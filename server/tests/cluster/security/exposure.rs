@@ -53,6 +53,29 @@ fn a_listener_beyond_loopback_needs_certificates_or_the_flag() {
     assert_eq!(in_namespace(script), "0\n1\n1\n1\n1\ndone\n");
 }
 
+#[test]
+fn the_flag_opens_no_keyspace_with_a_client_ca_and_one_with_passwords_raises_the_alarm() {
+    if need::lacks(&[need::NETWORK_NAMESPACES, need::CURL]) {
+        return;
+    }
+    let script = r#"
+        timeout 20 "$G" serve --data-dir data --listen 192.0.2.1:7420 --insecure \
+            --listen-etcd 127.0.0.1:2379 --etcd-trusted-ca-file ca.crt \
+            --etcd-cert-file host.open.crt --etcd-key-file host.open.key 2>&1 |
+            grep -c 'keyspace default demands client certificates'
+        serve --insecure --listen-etcd 127.0.0.1:2379
+        within "$G" init --replication-factor 1
+        auth() { within curl -f --noproxy '*' "127.0.0.1:2379/v3/auth/$1" -d "$2"; }
+        auth user/add '{"name": "root", "password": "sesame"}'
+        auth role/add '{"name": "root"}'
+        auth user/grant '{"user": "root", "role": "root"}'
+        auth enable '{}'
+        is_exposed() { "$G" admin alarms | grep -q 'gives keyspace default'; }
+        within is_exposed
+        echo done"#;
+    assert_eq!(in_namespace(script), "1\ndone\n");
+}
+
 /// The address is reserved for documentation, so no machine could bind it.
 #[test]
 fn the_refusal_comes_before_anything_is_stored() {

@@ -44,7 +44,7 @@ fn methods_in(path: &Path) -> Vec<String> {
     methods
 }
 
-fn all_methods() -> Vec<String> {
+pub(super) fn all_methods() -> Vec<String> {
     ["../client/proto", "../raft", "."]
         .iter()
         .flat_map(|directory| methods_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory)))
@@ -52,7 +52,7 @@ fn all_methods() -> Vec<String> {
 }
 
 /// Sends no message, so that a call that is let in does nothing.
-async fn is_denied(channel: &Channel, path: &str) -> bool {
+pub(super) async fn is_denied(channel: &Channel, path: &str) -> bool {
     let request = hyper::Request::post(path)
         .header("content-type", "application/grpc")
         .body(tonic::body::Body::empty())

@@ -9,6 +9,7 @@ mod etcd;
 mod exposure;
 mod grants;
 mod joining;
+mod local_users;
 mod logins;
 mod lost_files;
 mod messages;

@@ -211,8 +211,8 @@ impl AlarmKind {
                  link, or the limit that is named."
             }
             Self::Exposed => {
-                "Anyone who can reach this address has full access. Move the clients to TLS, and run `godwit \
-                 security mode require`."
+                "Anyone who can reach this address has full access. Give every host certificates, move the \
+                 clients to TLS, and run `godwit security mode require`."
             }
             Self::Clock => {
                 "Check the host's time source and its hypervisor. A wrong rate turns off its read leases. A clock \
