@@ -118,7 +118,8 @@ pub struct InitArgs {
     /// Replicas of each shard
     #[arg(long, value_name = "R", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     pub replication_factor: u32,
-    /// Create the shards once this many hosts have joined; 0: at once
+    /// Create the shards once this many hosts have joined; with a --join list, at least its hosts,
+    /// up to the replication factor
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=10_000))]
     pub hosts: u32,
     /// The failure that every shard must stay available through [default: none; voters spread over all regions]

@@ -7,10 +7,14 @@ use std::{
     cmp::Ordering,
     io::{self, Write},
     path::Path,
+    time::Duration,
 };
 
 use bytes::Bytes;
-use client::{AdminError, proto::InitRequest};
+use client::{
+    AdminClient, AdminError,
+    proto::{InitRequest, ShardsReply, ShardsRequest},
+};
 use ml::table::{self, Input, InputArgs};
 use placement::SHARDS_MAX;
 
@@ -63,13 +67,27 @@ const NO_GOAL: &str = "No survival goal is chosen. With hosts in several regions
 /// So many shards start well within the default deadline of a request.
 const SHARDS_STARTED_QUICKLY: usize = 128;
 
+/// A host refuses `init` while another cluster calls it. This outlasts a Raft link's connect timeout and its
+/// pause before the next attempt.
+const HOST_UPTIME_MIN: Duration = Duration::from_secs(3);
+
+/// The hosts of a `--join` list that are running join well within this time.
+const JOIN_WAIT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Makes the first address of `connect` the first host of a new cluster, and prints the cluster's id.
 pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
     let request = request_of(&args)?;
     let shards = shards_of(&request);
     let host = connect::operator_of_first(connect)?;
+    wait_for_callers(connect, &host).await?;
     let reply = host.init(request).await.map_err(|error| failed(connect, error))?;
-    writeln!(out, "{}", confirmation(&reply.cluster_id, shards, args.hosts))?;
+    let is_created = args.hosts <= 1
+        && tokio::time::timeout(JOIN_WAIT, until_shards_exist(&host))
+            .await
+            .is_ok();
+    let awaited = (!is_created).then_some(args.hosts);
+    writeln!(out, "{}", confirmation(&reply.cluster_id, shards, awaited))?;
     explain_shards(&args, shards);
     let survival = match args.survive {
         Some(goal) => super::rules::set_first_goal(connect, host.clone(), goal).await?,
@@ -83,6 +101,30 @@ pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) ->
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Gives a cluster that has a member at this address the time to call a host that has just started.
+async fn wait_for_callers(connect: &ConnectArgs, host: &AdminClient) -> Result<(), VerbError> {
+    let is_empty = match host.status().await {
+        Err(error @ AdminError::Unreachable { .. }) => return Err(failed(connect, error)),
+        // `init` has the better words for any other error.
+        status => status.ok().is_none_or(|status| status.cluster_id.is_empty()),
+    };
+    if let Some(address) = connect.connect.first().filter(|_| is_empty) {
+        let uptime_ms = host
+            .shard_loads_of(address)
+            .await
+            .map_or(0, |reply| reply.uptime_ms);
+        tokio::time::sleep(HOST_UPTIME_MIN.saturating_sub(Duration::from_millis(uptime_ms))).await;
+    }
+    Ok(())
+}
+
+async fn until_shards_exist(host: &AdminClient) {
+    let exist = |reply: ShardsReply| !reply.shards.is_empty();
+    while !host.shards(ShardsRequest::default()).await.is_ok_and(exist) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Warns of the two surprises that the confirmation does not show.
@@ -127,14 +169,18 @@ fn shards_of(request: &InitRequest) -> usize {
     }
 }
 
-fn confirmation(cluster_id: &str, shards: usize, hosts: u32) -> String {
+/// `awaited` is the value of `--hosts`, unless the shards exist.
+fn confirmation(cluster_id: &str, shards: usize, awaited: Option<u32>) -> String {
     let shards = match shards {
         1 => "1 shard".to_owned(),
         more => format!("{more} shards"),
     };
-    match hosts {
-        0 | 1 => format!("cluster {cluster_id}\n{shards} created"),
-        more => format!("cluster {cluster_id}\n{shards} to be created once {more} hosts have joined"),
+    match awaited {
+        None => format!("cluster {cluster_id}\n{shards} created"),
+        Some(0 | 1) => {
+            format!("cluster {cluster_id}\n{shards} to be created once enough hosts of --join have joined")
+        }
+        Some(more) => format!("cluster {cluster_id}\n{shards} to be created once {more} hosts have joined"),
     }
 }
 
@@ -273,9 +319,9 @@ mod tests {
 
     #[test]
     fn the_confirmation_says_when_the_shards_exist() {
-        assert_eq!(confirmation("0a1b", 64, 0), "cluster 0a1b\n64 shards created");
+        assert_eq!(confirmation("0a1b", 64, None), "cluster 0a1b\n64 shards created");
         assert_eq!(
-            confirmation("0a1b", 1, 3),
+            confirmation("0a1b", 1, Some(3)),
             "cluster 0a1b\n1 shard to be created once 3 hosts have joined"
         );
     }

@@ -45,6 +45,7 @@ mod failing_disk;
 mod folds;
 mod following;
 mod forming;
+mod founding;
 mod garbage;
 mod growth;
 mod half_broken;

@@ -35,6 +35,7 @@ struct State {
 
 impl Membership {
     pub(crate) fn identify(&self, caller: IdentifyRequest) -> IdentifyReply {
+        self.note_member_call(Some(&caller.cluster_id));
         let mut reply = IdentifyReply {
             cluster_id: self.host.cluster_id().unwrap_or_default(),
             host_id: self.host.id().0,

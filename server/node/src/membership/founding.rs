@@ -3,6 +3,7 @@
 //! The host that is asked must first claim a majority of the list, and each host grants one claim. So two
 //! concurrent calls create one cluster, and a repeated call finds the existing one even on a wiped host.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -25,6 +26,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Default)]
 pub(crate) struct Claim(Mutex<(u64, Duration)>);
 
+/// The hosts of the `join` list.
+struct Seeds {
+    /// All callers get one order, so one wins the first claim.
+    answering: Vec<String>,
+    majority: usize,
+    /// A host that answers under several names counts once, and each silent address as one host.
+    hosts: usize,
+}
+
 impl Membership {
     pub(crate) fn grant_claim(&self, incarnation: u64) -> bool {
         let mut claim = sync::lock(&self.shared.claim.0);
@@ -36,10 +46,10 @@ impl Membership {
         is_granted
     }
 
-    /// Wins the right to create the cluster of the hosts in `join`.
-    pub(super) async fn claim_seeds(&self) -> Result<(), InitError> {
+    /// Wins the right to create the cluster of the hosts in `join`, and returns their number.
+    pub(super) async fn claim_seeds(&self) -> Result<u32, InitError> {
         let began = self.host.uptime();
-        let (seeds, needed) = loop {
+        let seeds = loop {
             match self.fresh_seeds().await {
                 Err(InitError::TooFewSeeds { .. }) if self.host.uptime() < began + MAJORITY_TIMEOUT => {
                     tokio::time::sleep(RETRY_PAUSE).await
@@ -47,8 +57,8 @@ impl Membership {
                 found => break found?,
             }
         };
-        let mut reached = 0;
-        for seed in seeds {
+        let (mut reached, needed) = (0, seeds.majority);
+        for seed in seeds.answering {
             match self.claim(&seed).await {
                 Some(true) => reached += 1,
                 Some(false) => return Err(InitError::Contended),
@@ -56,15 +66,14 @@ impl Membership {
             }
         }
         match reached >= needed {
-            true => Ok(()),
+            true => Ok(u32::try_from(seeds.hosts).unwrap_or(u32::MAX)),
             false => Err(InitError::TooFewSeeds { reached, needed }),
         }
     }
 
-    /// The seeds that answer, and the size of a majority. All callers get one order, so one wins the first claim.
-    async fn fresh_seeds(&self) -> Result<(Vec<String>, usize), InitError> {
+    async fn fresh_seeds(&self) -> Result<Seeds, InitError> {
         let seeds = self.resolve_seeds(PROBE_TIMEOUT).await;
-        let needed = seeds.len() / 2 + 1;
+        let (listed, needed) = (seeds.len(), seeds.len() / 2 + 1);
         let probes = seeds
             .into_iter()
             .map(|seed| async move { Some((self.probe(&seed, PROBE_TIMEOUT).await.ok()?, seed)) });
@@ -88,7 +97,12 @@ impl Membership {
             });
         }
         found.sort_by_key(|(reply, _)| reply.incarnation);
-        Ok((found.into_iter().map(|(_, seed)| seed).collect(), needed))
+        let distinct = BTreeSet::from_iter(found.iter().map(|(reply, _)| reply.incarnation)).len();
+        Ok(Seeds {
+            hosts: distinct + listed - found.len(),
+            answering: found.into_iter().map(|(_, seed)| seed).collect(),
+            majority: needed,
+        })
     }
 
     async fn claim(&self, seed: &str) -> Option<bool> {

@@ -21,6 +21,7 @@ use raft::{HostIdentity, RaftHost, RaftOptions};
 use storage::seeded_bug;
 
 use super::Membership;
+use super::callers::CALL_MEMORY;
 use super::discovery::PROBE_TIMEOUT;
 use crate::host::{FIRST_REPLICA, FORMAT, FolderError, HostFailure, Identity, ShardMap, format_for};
 use crate::replicas::ReplicaError;
@@ -49,6 +50,15 @@ pub enum InitError {
         "only {reached} of the hosts in --join answer; a majority of {needed} is needed to create their cluster"
     )]
     TooFewSeeds { reached: usize, needed: usize },
+    /// A cluster, named if its id is known, has a member at this address.
+    #[error(
+        "the hosts of {} are calling this address, so `init` would create a second cluster beside theirs. To \
+         return this host to them, restart it with --join and their addresses. If their cluster is retired, \
+         stop them and wait {} s, or give this host another address",
+        .0.as_ref().map_or("a cluster".to_owned(), |id| format!("cluster {}", id.escape_debug())),
+        CALL_MEMORY.as_secs()
+    )]
+    Called(Option<String>),
     /// The request makes no sense.
     #[error("{0}")]
     Invalid(String),
@@ -106,14 +116,16 @@ impl Membership {
         }
         let random = &self.host.env().context;
         let cluster_id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
-        let command = self.first_entry(self.bootstrap_command(&cluster_id, request)?);
-        let encoded = placement::encode(&command).map_err(|e| InitError::Invalid(e.to_string()))?;
-        // Now, because the identity cannot be taken back.
-        placement::check_sizes(&encoded, placement::FIRST_ENTRY_BYTES_MAX)
-            .map_err(|refusal| InitError::Invalid(refusal.to_string()))?;
+        let mut bootstrap = self.bootstrap_command(&cluster_id, request)?;
+        // A request that cannot succeed must not claim the seeds.
+        let mut encoded = self.encode_first_entry(bootstrap.clone())?;
         if !self.host.config().join.is_empty() {
-            self.claim_seeds().await?;
+            // Shards that start on fewer hosts would acknowledge writes with fewer copies.
+            let copies = self.claim_seeds().await?.min(bootstrap.rules.replication_factor);
+            bootstrap.hosts_before_create = bootstrap.hosts_before_create.max(copies);
+            encoded = self.encode_first_entry(bootstrap)?;
         }
+        self.check_no_member_calls()?;
         let identity = Identity {
             format: format_for(self.host.supported_version()),
             cluster_id: Some(cluster_id.clone()),
@@ -125,6 +137,15 @@ impl Membership {
         self.adopt(identity);
         self.finish_init().await?;
         Ok(cluster_id)
+    }
+
+    fn encode_first_entry(&self, bootstrap: Bootstrap) -> Result<Vec<u8>, InitError> {
+        let command = self.first_entry(bootstrap);
+        let encoded = placement::encode(&command).map_err(|e| InitError::Invalid(e.to_string()))?;
+        // Now, because the identity cannot be taken back.
+        placement::check_sizes(&encoded, placement::FIRST_ENTRY_BYTES_MAX)
+            .map_err(|refusal| InitError::Invalid(refusal.to_string()))?;
+        Ok(encoded)
     }
 
     fn bootstrap_command(&self, cluster_id: &str, request: InitRequest) -> Result<Bootstrap, InitError> {

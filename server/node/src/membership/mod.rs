@@ -2,6 +2,7 @@
 //!
 //! Only this part changes the identity that the [`Host`] shows.
 
+mod callers;
 mod discovery;
 mod fencing;
 mod founding;
@@ -32,6 +33,7 @@ struct Shared {
     incarnation: u64,
     /// The cluster had given this host up, and hears it again.
     called_back: Notify,
+    callers: callers::Callers,
     claim: founding::Claim,
     discovery: discovery::Discovery,
     fencing: fencing::Fencing,
@@ -42,6 +44,7 @@ impl Membership {
         let shared = Arc::new(Shared {
             incarnation: host.env().context.next_u64(),
             called_back: Notify::new(),
+            callers: Default::default(),
             claim: Default::default(),
             discovery: Default::default(),
             fencing: Default::default(),

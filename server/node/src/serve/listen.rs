@@ -12,13 +12,15 @@ use godwit_net::Rank;
 use tokio::sync::oneshot;
 
 use crate::host::Host;
-use crate::security::{Port, Secured};
+use crate::membership::Membership;
+use crate::security::{Port, Secured, admit_at_port};
 use crate::service::{KvService, Router, serve_client};
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Dispatcher {
     pub(super) host: Host,
+    pub(super) membership: Membership,
     pub(super) kv: KvService,
     pub(super) keyspaces: Box<dyn Fn(Box<dyn ByteStream>) + Send + Sync>,
     pub(super) http: Router,
@@ -68,11 +70,12 @@ impl Dispatcher {
             return self.serve_http(stream).await;
         };
         let (host, connection) = (&self.host, stream.connection());
-        let actor = connection.begin_request().and_then(|actor| {
-            host.security()
-                .admit(&connection, &actor, name, Some(need))
-                .map(|()| actor)
-        });
+        let admitting = async {
+            let actor = connection.begin_request()?;
+            let admitted = admit_at_port(host, &connection, &actor, name, Some(need)).await;
+            admitted.map(|()| actor)
+        };
+        let actor = admitting.await;
         if mark == wire::CLIENT_STREAM {
             let account = connection.account(host, &actor.clone().unwrap_or_default().principal.to_string());
             let admitted = connection.admit_client(host, remote, &account);
@@ -86,6 +89,7 @@ impl Dispatcher {
             let raft = host.raft_slot();
             match mark {
                 wire::PEER_STREAM => {
+                    self.membership.note_member_call(None);
                     let stream = host.metrics().peer_traffic.count(stream);
                     host.spawn(async move { raft::serve_peer(&raft, stream).await });
                 }

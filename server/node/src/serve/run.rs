@@ -291,6 +291,7 @@ fn serve(
     let router = service::router(node, controller, kv.clone(), routes, schemas.into());
     let dispatcher = Arc::new(super::listen::Dispatcher {
         host: host.clone(),
+        membership: node.membership.clone(),
         kv,
         keyspaces: accept,
         http: router,

@@ -84,7 +84,10 @@ impl ControlService {
         match self.host.cluster_id() {
             Some(known) if known == cluster_id => Ok(()),
             Some(_) => Err(Status::permission_denied("this host belongs to another cluster")),
-            None => Err(Status::unavailable("this host belongs to no cluster yet")),
+            None => {
+                self.membership.note_member_call(Some(cluster_id));
+                Err(Status::unavailable("this host belongs to no cluster yet"))
+            }
         }
     }
 

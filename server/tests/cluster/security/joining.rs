@@ -40,3 +40,14 @@ async fn a_host_that_has_yet_to_join_is_unavailable_to_users() {
     assert!(error.to_string().contains("it is joining"), "{error}");
     assert!(Rejection::find(&error).is_none(), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wiped_host_of_a_secure_cluster_refuses_init() {
+    let mut secure = Secure::describe(3).start().await;
+    let host = &mut secure.cluster.hosts[0];
+    host.kill();
+    std::fs::remove_dir_all(host.folder.join("data")).unwrap();
+    host.start("");
+    secure.until_ok("admin status").await;
+    secure.fails("init", "are calling this address");
+}
