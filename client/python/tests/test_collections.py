@@ -241,7 +241,8 @@ def test_random_transactions_match_a_model(db: Client, seed: int) -> None:
 
 def test_a_watch_begins_without_a_lost_region_and_names_it(tmp_path: Path) -> None:
     with dev_cluster(tmp_path, "--regions=3", "--hosts=3") as cluster:
-        cluster.run("admin", "rules", "set", "--survive=zone", "--replication-factor=1")
+        cluster.run("admin", "rules", "set", "--survive=zone")
+        cluster.run("admin", "rules", "set", "--replication-factor=1")
         cluster.run("collection", "create", "users")
         eventually(lambda: "ready" in cluster.run("collection", "list"))
         kill(cluster, cluster.endpoints[2])

@@ -218,7 +218,7 @@ pub enum VerbError {
     /// The cluster exists, and waits for hosts before it creates its shards.
     #[error(
         "the cluster has no shards yet: they are created once as many hosts have joined as `godwit init --hosts` \
-         asked for. `godwit admin hosts` lists those that have"
+         or the --join list asked for. `godwit admin hosts` lists those that have"
     )]
     NoShardsYet,
     /// A migration that was waited for ended without its effect.
@@ -308,6 +308,20 @@ pub enum VerbError {
     /// Keys are not known to be within the regions of their rule.
     #[error("{0}. `godwit admin rules` and `godwit admin alarms` show more")]
     NotConfined(#[from] client::ConfineError),
+    /// The cluster has recorded a survival goal that it cannot meet.
+    #[error(
+        "the goal is recorded, but cannot be met: surviving a {goal} needs hosts in 3 {goal}s and a \
+         replication factor of 3 or more, and the cluster has {domains} and {replication_factor}. Shards \
+         move once it can be met"
+    )]
+    GoalUnmet {
+        /// `zone` or `region`.
+        goal: &'static str,
+        /// How many of those have hosts.
+        domains: usize,
+        /// The cluster's.
+        replication_factor: u32,
+    },
     /// The system refused a signal handler, or a wait for a child.
     #[error("cannot supervise the process: {0}")]
     Process(io::Error),

@@ -1,5 +1,7 @@
 //! Placement rules, standbys and vote shifts: the calls, and their output.
 
+use std::collections::BTreeSet;
+
 use client::proto::change_replicas_request::Change;
 use client::proto::change_splitting_request::Change as Splitting;
 use client::proto::{
@@ -20,6 +22,9 @@ const ZONE_CONSEQUENCE: &str = "Shards survive the loss of a zone. If a whole re
     shard without a replica elsewhere must be restored from a backup.";
 const REGION_CONSEQUENCE: &str =
     "Shards survive the loss of a region, given hosts in three. Every write waits for a second region.";
+
+/// A majority outlasts the loss of one zone or region only among this many.
+const DOMAINS_MIN: usize = 3;
 
 enum RulesRequest {
     Placement(ChangeRulesRequest),
@@ -56,6 +61,7 @@ impl Operator<'_> {
                 falls_to_regions = confining.clone().any(|rule| rule.prefix == prefix)
                     && confining.filter(|rule| prefix.starts_with(&rule.prefix)).count() > 1;
             }
+            let sets_goal = matches!(verb, RulesVerb::Set { survive: Some(_), .. });
             let reads = reads_request(&verb, args.encoding, args.reason.clone())?;
             let request = request_of(verb, args.encoding, args.reason)?;
             let confined = match &request {
@@ -79,12 +85,38 @@ impl Operator<'_> {
             if let Some(request) = reads {
                 self.change_rules(RulesRequest::Reads(request)).await?;
             }
+            if sets_goal {
+                self.check_goal().await?;
+            }
             if let Some(prefix) = confined {
                 super::confine::wait(self.connect, Confined::Prefix(prefix.clone())).await?;
                 warn_of_exceptions(&self.calls.rules().await.map_err(self.failed())?, &prefix);
             }
         }
         Ok(Listing::Rules(self.calls.rules().await.map_err(self.failed())?))
+    }
+
+    /// Fails if no placement on the present hosts meets the cluster's goal, unless the cluster still waits
+    /// for hosts.
+    async fn check_goal(&self) -> Result<(), VerbError> {
+        let calls = &self.calls;
+        let (rules, hosts, shards) =
+            tokio::try_join!(calls.rules(), calls.hosts(), calls.shards(Default::default()))
+                .map_err(self.failed())?;
+        let domains = hosts.hosts.iter().map(|host| match rules.survive() {
+            Survive::Region => &host.region,
+            Survive::Zone | Survive::Unspecified => &host.zone,
+        });
+        let domains = BTreeSet::from_iter(domains).len();
+        let is_short = domains.min(rules.replication_factor as usize) < DOMAINS_MIN;
+        match goal_name(rules.survive()) {
+            Some(goal) if is_short && !shards.shards.is_empty() => Err(VerbError::GoalUnmet {
+                goal,
+                domains,
+                replication_factor: rules.replication_factor,
+            }),
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn standby(&self, args: StandbyArgs) -> Result<Listing, VerbError> {
@@ -345,7 +377,7 @@ fn goal_request(
     };
     let prefix = encoding.decode(prefix)?;
     // The cluster would refuse the goal only after it has taken the regions.
-    let needed = 3;
+    let needed = DOMAINS_MIN;
     if *survive == Some(SurviveArg::Region) && (1..needed).contains(&regions.len()) {
         let regions = regions.iter().cloned().map(placement::Region).collect();
         let key = prefix.to_vec();

@@ -14,8 +14,10 @@ pub(crate) async fn one_host() -> (Cluster, Shell) {
 #[tokio::test]
 async fn a_piped_chain_brings_back_rules_limits_and_boundaries() {
     let ((_source, sh), target) = tokio::join!(one_host(), Cluster::start(1, 1));
+    let goal = "g admin rules set --survive zone --reads everywhere";
+    sh.expect(1, "the goal is recorded, but cannot be met", goal);
     sh.run(
-        "retry g admin rules together orders/; g admin rules set --survive zone --reads everywhere
+        "retry g admin rules together orders/
          g admin pause model; g admin window add --days mon --start 22:00 --minutes 60
          for key in a n z; do g kv put $key 1; done; g admin split 1 --at m --wait
          g backup create - >full

@@ -3,7 +3,8 @@
 use serde_json::json;
 
 use super::support::three_regions;
-use crate::command_line::one_host;
+use crate::command_line::{Shell, one_host};
+use crate::harness::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_goal_that_cannot_be_met_is_refused_with_its_cause() {
@@ -53,4 +54,13 @@ async fn a_goal_that_cannot_be_met_is_refused_with_its_cause() {
     sh.run(&at_small("g admin rules set --replication-factor 3"));
     let other = at_small("g admin rules prefix other/ --survive region");
     sh.expect(1, "needs hosts in 3 regions, and they can be in 1", &other);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_goal_of_the_cluster_is_recorded_but_fails_while_regions_are_missing() {
+    let cluster = Cluster::start(3, 1).await;
+    let sh = Shell::new(&cluster.addresses());
+    sh.run("g admin rules set --survive zone");
+    sh.expect(1, "the cluster has 1 and 3", "g admin rules set --survive region");
+    assert_eq!(sh.json("g admin rules --json")["survive"], "region");
 }
