@@ -21,7 +21,6 @@ use tokio::net::unix::pipe;
 use super::answer::Answer;
 use super::config::{Clients, PART_TIMEOUT};
 use crate::RepositoryError;
-use crate::error::causes;
 use crate::point::{UPLOAD_SUFFIX, upload_name};
 use crate::store::{Creation, Object, POINTS};
 
@@ -160,7 +159,7 @@ impl Bucket {
         };
         match send("creation", path, REQUEST, put).await {
             Ok(_) => Ok(Creation::Created),
-            Err(failure) if matches!(failure.answer.status, Some(304 | 412)) => Ok(Creation::Exists),
+            Err(failure) if failure.answer.is_present() => Ok(Creation::Exists),
             Err(failure) => Err(failure.into()),
         }
     }
@@ -294,7 +293,7 @@ async fn send<T, F: Future<Output = object_store::Result<T>>>(
     loop {
         let answer = match attempt().await {
             Ok(reply) => return Ok(reply),
-            Err(error) => Answer::parse(&causes(&error)),
+            Err(error) => Answer::of(&error),
         };
         if !answer.is_transient() || retries == patience.retries || began.elapsed() > patience.time {
             let request = format!("the {operation} of {path}");

@@ -22,6 +22,10 @@ pub(crate) struct Clients {
 impl Clients {
     /// Sends no request.
     pub(crate) fn new(bucket: &str) -> Result<Self, RepositoryError> {
+        Self::of(AmazonS3Builder::from_env(), bucket)
+    }
+
+    pub(super) fn of(builder: AmazonS3Builder, bucket: &str) -> Result<Self, RepositoryError> {
         // reqwest is built without a provider of its own. Installing one fails only if the process has one.
         #[allow(
             deprecated,
@@ -33,7 +37,7 @@ impl Clients {
             max_retries: 0,
             ..RetryConfig::default()
         };
-        let builder = configure(AmazonS3Builder::from_env())?;
+        let builder = configure(builder)?;
         let is_set = |key| {
             builder
                 .get_config_value(&key)
@@ -47,6 +51,8 @@ impl Clients {
         let builder = builder
             .with_bucket_name(bucket)
             .with_retry(once)
+            // `DeleteObjects` refuses a key within a 200, whose code the library shows only in a text.
+            .with_disable_bulk_delete(true)
             .with_http_connector(roots);
         let timeout = format!("{}s", PART_TIMEOUT.as_secs());
         let transfers = match std::env::var_os("AWS_TIMEOUT") {
