@@ -308,7 +308,7 @@ impl<M: Machines> Drill<'_, M> {
         };
         let all = Selection {
             part: backup::Part::Prefix(Bytes::new()),
-            exact: false,
+            newer: backup::NewerKeys::Keep,
             skip_leased,
         };
         let request = BeginRestoreRequest {

@@ -101,7 +101,7 @@ pub fn closes_part(restore: &UnfinishedRestore, part: &Part) -> bool {
 pub fn written_ranges(chain: &Chain, selection: &Selection) -> Result<Vec<KeyRun>, ReadRunError> {
     let ranges = match &selection.part {
         Part::Entity(name) => entity_ranges(name),
-        Part::Prefix(prefix) if selection.exact || !prefix.is_empty() => {
+        Part::Prefix(prefix) if selection.is_exact() || !prefix.is_empty() => {
             vec![KeyRange::prefix(prefix.clone())]
         }
         Part::Prefix(_) => {

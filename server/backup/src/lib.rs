@@ -48,7 +48,7 @@ pub use keyspace::KeyspaceFile;
 pub use manifest::{Base, Content, Manifest, ManifestError, Run, Shard};
 pub use merge::{Merged, ReadRunError};
 pub use offline::OfflineBackup;
-pub use part::{Differences, Part, Selection, compare_part, restore_part};
+pub use part::{Differences, NewerKeys, Part, Selection, check_newer_keys, compare_part, restore_part};
 pub use passes::MergeError;
 pub use private::{create_private_directory, create_private_file};
 pub use restore::{

@@ -36,15 +36,34 @@ pub enum Part {
     Entity(String),
 }
 
+/// What becomes of the keys that a part has, and its backup lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NewerKeys {
+    /// If there are any, nothing is written: beside the restored keys, they make a state that never existed.
+    Refuse,
+    /// They stay.
+    Keep,
+    /// They are deleted.
+    Delete,
+}
+
 /// What to restore, and how.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selection {
     /// Which keys.
     pub part: Part,
-    /// Delete the part's keys that the backup lacks.
-    pub exact: bool,
+    /// What becomes of the part's keys that the backup lacks.
+    pub newer: NewerKeys,
     /// Leave alone the keys that have a lease, in the backup or in the cluster.
     pub skip_leased: bool,
+}
+
+impl Selection {
+    /// Whether it deletes the keys that the backup lacks.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.newer == NewerKeys::Delete
+    }
 }
 
 /// How a cluster differed from a backup, in keys.
@@ -90,6 +109,36 @@ pub fn compare_part<'a>(
     })
 }
 
+/// Makes the refusal of [`NewerKeys::Refuse`] without closing the part. [`restore_part`] makes it in any
+/// case.
+pub fn check_newer_keys<'a>(
+    client: &'a Client,
+    chain: &'a Chain,
+    selection: &'a Selection,
+) -> LocalBoxFuture<'a, Result<(), RestoreError>> {
+    Box::pin(async move { refuse_newer(&client.with_user(Client::RESTORE_USER), chain, selection).await })
+}
+
+/// The newer keys are those that an exact restore would delete. A restore writes none, so it can be repeated.
+async fn refuse_newer(client: &Client, chain: &Chain, selection: &Selection) -> Result<(), RestoreError> {
+    if selection.newer != NewerKeys::Refuse {
+        return Ok(());
+    }
+    let exact = Selection {
+        newer: NewerKeys::Delete,
+        ..selection.clone()
+    };
+    match Join::new(client, chain, &exact, None)
+        .run()
+        .await?
+        .differences
+        .deleted
+    {
+        0 => Ok(()),
+        count => Err(RestoreError::NewerKeys { count }),
+    }
+}
+
 /// Writes the keys in which the cluster differs from the newest backup of a chain, and then compares the two again.
 pub fn restore_part<'a>(
     closure: &'a Closure,
@@ -99,6 +148,8 @@ pub fn restore_part<'a>(
 ) -> LocalBoxFuture<'a, Result<Differences, RestoreError>> {
     Box::pin(async move {
         let client = &closure.client;
+        // The part is closed, so no newer key arrives after this.
+        Box::pin(refuse_newer(client, chain, selection)).await?;
         let options = RestoreOptions {
             into_non_empty: true,
             skip_leased: selection.skip_leased,
@@ -109,7 +160,7 @@ pub fn restore_part<'a>(
                 crate::revisions::skip_ahead(client, chain, options, progress).await?;
             }
             // An exact restore needs no moves: it deletes the copy in the newer slot.
-            if !selection.exact && !entities::collections_in(client, prefix).is_empty() {
+            if !selection.is_exact() && !entities::collections_in(client, prefix).is_empty() {
                 outdated = entities::reconcile(client, chain, &KeyRange::prefix(prefix.clone())).await?;
             } else {
                 // That slot may be one in which it deletes nothing.
@@ -245,7 +296,7 @@ impl<'a> Join<'a> {
             }
             .join(std::iter::empty(), live)
             .await?;
-            if self.selection.exact && self.writer.is_some() {
+            if self.selection.is_exact() && self.writer.is_some() {
                 entity.destroy().await?;
             }
             return Ok(tally);
@@ -334,7 +385,7 @@ impl<'a> Join<'a> {
         counts.skipped += u64::from(was_saved && saved.is_none());
         let Some(saved) = saved else {
             let key = live?.key;
-            if self.selection.exact && !is_leased && absence == Absence::Certain {
+            if self.selection.is_exact() && !is_leased && absence == Absence::Certain {
                 counts.deleted += 1;
                 return Some(KeyValue {
                     key,

@@ -70,6 +70,15 @@ pub enum RestoreError {
         /// One of its keys.
         key: String,
     },
+    /// A part has keys that its backup lacks, and nothing says what becomes of them. Nothing was written.
+    #[error(
+        "nothing was restored: the part has keys that the backup lacks ({count}), so the result would \
+         mix two times. Delete them with --exact, or keep them with --keep-newer"
+    )]
+    NewerKeys {
+        /// How many.
+        count: u64,
+    },
     /// The backup.
     #[error(transparent)]
     Backup(#[from] ReadRunError),

@@ -1,6 +1,8 @@
 //! The record that commits a point: checksummed JSON that anybody with access to the repository can read.
 //!
-//! Release 0.5 does not write the optional fields, and ignores them.
+//! Release 0.5 does not write the optional fields, and ignores them. So does release 0.6 with the retention.
+
+use std::time::Duration;
 
 use godwit_backup::{History, Manifest};
 use serde::{Deserialize, Serialize};
@@ -33,6 +35,8 @@ pub struct Record {
     /// The marks that the earlier records of its chain lack.
     #[serde(default, skip_serializing_if = "History::is_empty")]
     pub history: History,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    keep_ms: Option<u64>,
     /// CRC-32C of this document with 0 here. It is the last field.
     checksum: u32,
 }
@@ -85,9 +89,18 @@ impl Record {
             previous,
             base: draft.base,
             history: draft.history.clone(),
+            keep_ms: draft
+                .keep
+                .map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)),
             checksum: 0,
         };
         unsigned.with_checksum()
+    }
+
+    /// The retention that its writer pruned by. That of the newest point is the repository's own.
+    #[must_use]
+    pub fn keep(&self) -> Option<Duration> {
+        self.keep_ms.map(Duration::from_millis)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -143,6 +156,7 @@ mod tests {
             recipients: &["age1".to_owned()],
             history: &History::from([("1".to_owned(), godwit_backup::Mark::new(2, 0))]),
             base: None,
+            keep: Some(Duration::from_secs(5)),
         };
         let record = Record::new(&draft, Stored::default(), None);
         let whole = record.encode();

@@ -49,6 +49,8 @@ pub struct Draft<'a> {
     pub history: &'a History,
     /// What [`Repository::upload`] returned for the base of a rebased point.
     pub base: Option<Stored>,
+    /// For [`Record::keep`].
+    pub keep: Option<Duration>,
 }
 
 impl Repository {

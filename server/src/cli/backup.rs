@@ -1,5 +1,6 @@
 //! `godwit backup`: make, check and bring back backups.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ pub enum BackupVerb {
     Follow(BackupFollowArgs),
     /// List the restore points in a bucket or a directory; needs no cluster and no key
     List(BackupListArgs),
+    /// Delete the oldest of a series of full backups from `create`; needs no cluster
+    Prune(BackupPruneArgs),
 }
 
 /// Flags of `backup create`.
@@ -61,8 +64,9 @@ pub struct BackupCreateArgs {
         conflicts_with = "incremental_from"
     )]
     pub from_data_dir: Vec<PathBuf>,
-    /// Save the rest if those directories lack a range or a keyspace
-    #[arg(long, requires = "from_data_dir")]
+    /// Save the rest if the rules or the passwords cannot be read, or if those directories lack a range or a
+    /// keyspace
+    #[arg(long)]
     pub allow_partial: bool,
     /// Encrypt to this age public key, with the program `age`; repeat it for several keys
     #[arg(long, value_name = "AGE_RECIPIENT")]
@@ -82,9 +86,14 @@ pub struct BackupFollowArgs {
     /// The time between restore points; keep it below limits.retention_ms (5 minutes by default)
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_ttl)]
     pub every: Duration,
-    /// How far back a restore must be possible; older points are deleted
-    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_ttl)]
-    pub keep: Duration,
+    /// How far back a restore must be possible; older points are deleted [default: the destination's own, or
+    /// 30d for a new one]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    pub keep: Option<Duration>,
+    /// Confirm a --keep that is shorter than the destination's own, by repeating it; older points are deleted
+    /// at once
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl, requires = "keep")]
+    pub shorten_to: Option<Duration>,
     /// The longest time between full backups [default: 1d, or --keep if that is shorter]
     #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
     pub full_every: Option<Duration>,
@@ -106,6 +115,21 @@ pub struct BackupFollowArgs {
 pub struct BackupListArgs {
     /// s3://BUCKET/PREFIX or a directory
     pub url: PathBuf,
+}
+
+/// Flags of `backup prune`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(after_help = "Verifies NEWEST first. Only backups of its cluster are counted and deleted.")]
+#[non_exhaustive]
+pub struct BackupPruneArgs {
+    /// The newest backup, a directory NAME.YYYYMMDDTHHMMSSZ beside the others with that NAME
+    pub newest: PathBuf,
+    /// How many backups stay [default: the series' own number, or 7 for a new one]
+    #[arg(long, value_name = "COUNT")]
+    pub keep_last: Option<NonZeroUsize>,
+    /// Confirm a --keep-last that is lower than the series' own number, by repeating it
+    #[arg(long, value_name = "COUNT", requires = "keep_last")]
+    pub shorten_to: Option<NonZeroUsize>,
 }
 
 /// Which restore point to read, and with which keys.
@@ -139,7 +163,7 @@ pub struct BackupVerifyArgs {
 /// Flags of `backup restore`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
-    after_help = "Users, roles, rules, limits, shard boundaries and models are restored before the data. \
+    after_help = "Users, roles, rules, limits of migrations, shard boundaries and models are restored first. \
                   Revisions, versions and leases are not restored. Keys that were attached to a lease \
                   expire after 15 s, unless --skip-leased omits them. Keyspaces keep all three, continue at a higher \
                   revision, and are replaced as a whole."
@@ -186,6 +210,10 @@ pub struct BackupRestoreArgs {
     /// Also delete the keys that the backup lacks; for a whole cluster, add --into-non-empty
     #[arg(long)]
     pub exact: bool,
+    /// Keep the keys of --prefix or --entity that the backup lacks, beside the restored ones; if there are
+    /// any, the restore needs this or --exact
+    #[arg(long, requires = "part", conflicts_with_all = ["exact", "keyspace"])]
+    pub keep_newer: bool,
     /// Count the keys that would be added, changed and deleted, and write nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -236,6 +264,7 @@ mod tests {
             entity: None,
             keyspace: None,
             exact: false,
+            keep_newer: false,
             dry_run: false,
             encoding: Encoding::default(),
         };

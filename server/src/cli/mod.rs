@@ -38,7 +38,7 @@ pub use admin::{
 pub(crate) use admin_help::grouped_by_task;
 pub use backup::{
     BackupAbandonArgs, BackupArgs, BackupCreateArgs, BackupFollowArgs, BackupListArgs, BackupPointArgs,
-    BackupRestoreArgs, BackupVerb, BackupVerifyArgs,
+    BackupPruneArgs, BackupRestoreArgs, BackupVerb, BackupVerifyArgs,
 };
 pub use cluster::{Cli, Command, CompletionsArgs, ConnectArgs, InitArgs, InitRanges, ManArgs};
 pub use collection::{CollectionArgs, CollectionScanArgs, CollectionVerb, CollectionWatchArgs, EntityArg};

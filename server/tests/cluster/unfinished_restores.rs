@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::proto::BeginRestoreRequest;
 use client::{Action, Client, KeyRange, ReadMode, Transaction, WatchOptions};
-use godwit_backup::{self as backup, Closure, Part, Selection};
+use godwit_backup::{self as backup, Closure, NewerKeys, Part, Selection};
 use godwit_etcd::{Endpoint, pb};
 
 use crate::command_line::{Shell, one_host};
@@ -189,7 +189,7 @@ async fn an_entity_and_a_keyspace_are_closed_alone() {
     let chain = backup::verify(&[folder]).unwrap().chain;
     let selection = Selection {
         part: Part::Entity("users/ann".to_owned()),
-        exact: false,
+        newer: NewerKeys::Refuse,
         skip_leased: false,
     };
     let request = BeginRestoreRequest {
@@ -197,11 +197,26 @@ async fn an_entity_and_a_keyspace_are_closed_alone() {
         ranges: backup::written_ranges(&chain, &selection).unwrap(),
         ..BeginRestoreRequest::default()
     };
-    Closure::begin(&cluster.admin(), &client, request).await.unwrap();
+    let begin = async || {
+        Closure::begin(&cluster.admin(), &client, request.clone())
+            .await
+            .unwrap()
+    };
+    begin().await;
     assert_command_closed(&sh, "kv --entity users/ann get k");
     etcd_count(&etcd).await.unwrap();
     sh.run(&format!(
         "g kv --entity users/anna put k w; g backup restore {full} --entity users/ann; g kv --entity users/ann get k"
+    ));
+
+    // A key that arrives just before the entity is closed.
+    sh.run("g kv --entity users/ann put newer 1");
+    begin().await;
+    let restore = format!("g backup restore {full} --entity users/ann");
+    sh.expect(1, "--keep-newer", &restore);
+    assert_command_closed(&sh, "kv --entity users/ann get k");
+    sh.run(&format!(
+        "{restore} --keep-newer; g kv --entity users/ann get newer"
     ));
 }
 

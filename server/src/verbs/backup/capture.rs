@@ -30,6 +30,8 @@ pub(super) struct Capture<'a> {
     historian: Historian,
     /// `None` makes every backup hold whole keyspaces and the settings.
     continuity: Option<Continuity>,
+    /// Whether a backup fails if the rules or the passwords cannot be read.
+    needs_all_settings: bool,
 }
 
 /// What lets an incremental backup omit what its base has.
@@ -81,7 +83,18 @@ impl<'a> Capture<'a> {
             },
             admin,
             continuity: None,
+            needs_all_settings: false,
         })
+    }
+
+    /// Makes a backup fail if the rules or the passwords cannot be read.
+    pub(super) async fn require_all_settings(&mut self) -> Result<(), BackupError> {
+        self.needs_all_settings = true;
+        // A backup reads the settings last. An outage may be over by then, and a lack of rights is not.
+        match self.cluster.settings().await {
+            Ok(read) if read.rights.lacks_passwords => settings::refuse_gaps(&read),
+            _ => Ok(()),
+        }
     }
 
     /// Makes incremental backups save only the changes of keyspaces and settings.
@@ -164,6 +177,9 @@ impl<'a> Capture<'a> {
                     read.policy = policy.clone();
                 }
                 policy.clone_from(&read.policy);
+            }
+            if self.needs_all_settings {
+                settings::refuse_gaps(&read)?;
             }
             settings = Some(read);
             if inherited.is_none_or(|(_, inherited)| inherited != settings) {

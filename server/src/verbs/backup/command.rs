@@ -15,7 +15,7 @@ use super::missing::{add_missing, missing};
 use super::provisional::Provisional;
 use super::scratch::Scratch;
 use super::sources::{Partial, STDIO, verified_chain};
-use super::{create, every_point, follow, points, restore};
+use super::{create, every_point, follow, points, prune, restore};
 use crate::cli::{BackupArgs, BackupVerb, ConnectArgs};
 use crate::verbs::connect::operator_of;
 use crate::verbs::keyspace::backup as keyspaces;
@@ -81,6 +81,7 @@ pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write
             (naming_role(connect, ClusterRole::Admin, abandoned).await?, None)
         }
         BackupVerb::List(args) => (Box::pin(points::list(&args.url)).await?, None),
+        BackupVerb::Prune(args) => (prune::run(args)?, None),
         BackupVerb::Follow(args) => {
             let mut print = |point: &Point, manifest: &Manifest, size: u64| {
                 let mut text = format!("{}: {}", points::describe(point), bytes(size));

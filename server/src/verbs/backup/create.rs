@@ -107,6 +107,7 @@ async fn to_repository(
         recipients: &args.encrypt_to,
         history: &History::new(),
         base: None,
+        keep: None,
     };
     repository.publish(&draft, &tell).await?;
     let pruning = async {
@@ -142,8 +143,15 @@ pub(super) async fn abandon(repository: &Repository, point: &Point) {
 }
 
 /// A failed read names only the first shard or keyspace that did not answer, so this names them all.
-async fn read_cluster(connect: &ConnectArgs, order: Order) -> Result<Captured, VerbError> {
+async fn read_cluster(
+    connect: &ConnectArgs,
+    args: &BackupCreateArgs,
+    order: Order,
+) -> Result<Captured, VerbError> {
     let (mut capture, none) = (Capture::connect(connect).await?, Unavailable::default());
+    if !args.allow_partial {
+        capture.require_all_settings().await?;
+    }
     let captured = capture.run(order, Form::Complete, &none, &tell).await;
     if captured.as_ref().is_err_and(may_be_outage)
         && let Some(lost) = capture.prober().more_lost(&none, PATIENCE_MIN).await
@@ -170,7 +178,7 @@ async fn make(
         piece: Duration::from_millis(args.piece_ms),
     };
     if args.from_data_dir.is_empty() {
-        return Box::pin(read_cluster(connect, order)).await;
+        return Box::pin(read_cluster(connect, args, order)).await;
     }
     Ok(Captured {
         taken: Instant::now(),

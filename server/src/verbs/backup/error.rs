@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use godwit_backup::{MergeError, StreamError};
 use godwit_bucket::RepositoryError;
@@ -9,6 +10,7 @@ use godwit_node::host::offline::OfflineError;
 
 use super::jurisdictions::Obstacle;
 use crate::verbs::VerbError;
+use crate::verbs::text::counted;
 
 /// Why a backup was not made, read or restored.
 #[derive(Debug, thiserror::Error)]
@@ -75,6 +77,49 @@ pub enum BackupError {
         "the destination holds backups of cluster {saved}, and this is cluster {found}: name a new prefix or directory"
     )]
     AnotherCluster { saved: String, found: String },
+    #[error(
+        "no record in {0} can be read, so its points may be of another cluster: name a new prefix or \
+         directory"
+    )]
+    UnknownCluster(PathBuf),
+    #[error(
+        "the destination keeps its points for {}, and --keep would delete all that are older than {}. \
+         Leave it out, or give them up by adding --shorten-to {}",
+        in_words(*.recorded), in_words(*.asked), as_flag(*.asked)
+    )]
+    ShorterKeep { asked: Duration, recorded: Duration },
+    #[error(
+        "the destination records no retention, and its points may be meant to last longer. Set one with \
+         --keep TIME --shorten-to TIME, which deletes the older points"
+    )]
+    NoRetention,
+    #[error(
+        "nothing was deleted: the series keeps {recorded} backups, and --keep-last asks for {asked}. \
+         Leave it out, or give up the others by adding --shorten-to {asked} (in the Helm chart, \
+         backup.keep and backup.shortenTo)"
+    )]
+    FewerKept { asked: usize, recorded: usize },
+    #[error(
+        "nothing was deleted: the series does not record how many backups it keeps. Set that with \
+         --keep-last N --shorten-to N (in the Helm chart, backup.keep and backup.shortenTo)"
+    )]
+    NoCount,
+    #[error(
+        "nothing was deleted: {0} must be a backup that lacks nothing, and be named NAME.YYYYMMDDTHHMMSSZ"
+    )]
+    NoSeries(PathBuf),
+    #[error(
+        "the follower was stopped after the destination had failed, so the points that waited for it are lost"
+    )]
+    PointsDropped,
+    #[error("no backup was made: {0}. Save the rest with --allow-partial")]
+    SettingsGap(&'static str),
+    #[error(
+        "the keys are restored, but the entities of these collections are plain keys until `godwit \
+         collection create`: {}",
+        listed(.0)
+    )]
+    PlainEntities(Vec<String>),
     #[error("the points in {0} are encrypted: pass --encrypt-to, or name a new prefix or directory")]
     WasEncrypted(PathBuf),
     #[error("a continuous backup needs a bucket or a directory, and cannot go to standard output")]
@@ -176,6 +221,33 @@ impl From<RepositoryError> for VerbError {
             error => BackupError::Repository(error),
         })
     }
+}
+
+/// Spells the unit out, since `6m` is easily meant as months.
+pub(super) fn in_words(length: Duration) -> String {
+    let (count, _, unit) = in_largest_unit(length);
+    counted(count, unit)
+}
+
+fn as_flag(length: Duration) -> String {
+    let (count, suffix, _) = in_largest_unit(length);
+    format!("{count}{suffix}")
+}
+
+/// The count, the suffix and the name of the largest unit that divides a length.
+fn in_largest_unit(length: Duration) -> (u64, &'static str, &'static str) {
+    let ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
+    let units = [
+        (86_400_000, "d", "day"),
+        (3_600_000, "h", "hour"),
+        (60_000, "m", "minute"),
+        (1_000, "s", "second"),
+    ];
+    let unit = units
+        .into_iter()
+        .find(|(unit_ms, ..)| ms.is_multiple_of(*unit_ms));
+    let (unit_ms, suffix, name) = unit.unwrap_or((1, "ms", "millisecond"));
+    (ms / unit_ms, suffix, name)
 }
 
 /// The first few of a list that may have thousands.

@@ -3,7 +3,8 @@
 //! One stage reads the cluster into the scratch directory, and another uploads. A bounded queue lies between them,
 //! so a long upload or a short outage of the destination does not let the cluster's history run out. A third reads the
 //! chain back. Each stage retries its own failures. The only lasting state is the repository, whose newest chain a
-//! restart checks and continues.
+//! restart checks and continues. Each record holds the [retention](super::retention), so no point is pruned
+//! by one that the destination does not record.
 
 use std::cell::Cell;
 use std::error::Error;
@@ -19,13 +20,20 @@ use tokio::time::sleep;
 use super::capture::new_id;
 use super::command::{now_ms, tell};
 use super::create::{abandon, refuse_plain_backup};
+use super::error::in_words;
 use super::metrics::Metrics;
+use super::retention::{Asked, Found, Shorter};
 use super::schedule::{ChainSize, Tip};
 use super::taker::{Queued, Taker};
 use super::{BackupError, signals};
 use crate::cli::{BackupFollowArgs, ConnectArgs};
 use crate::verbs::VerbError;
 
+const KEEP_DEFAULT: Duration = Duration::from_hours(30 * 24);
+const FULL_INTERVAL_DEFAULT: Duration = Duration::from_hours(24);
+/// The points by which a chain outlasts `--full-every`: its successor's anchor, and those during that one's
+/// upload.
+const POINTS_OVERDUE: u32 = 5;
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -49,6 +57,8 @@ pub(super) async fn run(
         scratch,
         repository: Repository::open(&args.url)?,
         metrics: Metrics::new(args.every),
+        keep: Cell::new(None),
+        has_backlog: Cell::new(false),
         head: Cell::new(None),
         uploading: Cell::new(None),
         unused_base: Cell::new(None),
@@ -62,7 +72,10 @@ pub(super) async fn run(
     };
     let ended = tokio::select! {
         biased;
-        _ = signal => Ok(()),
+        _ = signal => match follower.has_backlog.get() {
+            true => Err(BackupError::PointsDropped.into()),
+            false => Ok(()),
+        },
         ended = Box::pin(follower.run(report)) => ended.map(drop),
     };
     follower.abandon_uploads().await;
@@ -75,6 +88,10 @@ pub(super) struct Follower<'a> {
     pub(super) scratch: &'a Path,
     pub(super) repository: Repository,
     metrics: Arc<Metrics>,
+    /// The retention in force. `None` prunes no point.
+    keep: Cell<Option<Duration>>,
+    /// Whether points wait because the destination has failed.
+    has_backlog: Cell<bool>,
     /// The number of a point of the chain that is being continued, which changes only with the chain. `None` makes the
     /// next point a full backup.
     pub(super) head: Cell<Option<u64>>,
@@ -112,15 +129,18 @@ impl Follower<'_> {
 
     async fn resume(&self) -> Result<Tip, VerbError> {
         let catalog = self.retry(async || self.repository.catalog().await).await?;
-        let mut tip = Tip::new(catalog.last_number(), self.args);
-        self.head.set(None);
-        let Some(newest) = catalog.points().next_back() else {
-            return Ok(tip);
-        };
-        if newest.followed_ms == 0 {
+        let newest = catalog.points().next_back();
+        if newest.is_some_and(|newest| newest.followed_ms == 0) {
             // Pruning would delete it.
             return Err(BackupError::Occupied(self.args.url.clone()).into());
         }
+        let record = self.newest_record(&catalog).await?;
+        self.settle_retention(&catalog, record.as_ref())?;
+        let mut tip = Tip::new(catalog.last_number(), self.full_every(self.keep.get()));
+        self.head.set(None);
+        let Some(newest) = newest else {
+            return Ok(tip);
+        };
         let age = Duration::from_millis(now_ms().saturating_sub(newest.time_ms));
         // Without a whole point it counts from the oldest, so that a restart does not end the alert.
         let whole = catalog.last_whole(newest.number).or(catalog.points().next());
@@ -130,21 +150,78 @@ impl Follower<'_> {
         tip.time_ms = newest.time_ms;
         // The wall clock may be wrong, so it adds one interval at most.
         tip.followed.0 = newest.followed_ms + age.min(self.args.every).as_millis() as u64;
-        self.read_chain(&catalog, &mut tip).await?;
+        self.read_chain(&catalog, record, &mut tip).await?;
         self.defer_to_running_instance(tip.number, age).await?;
         Ok(tip)
     }
 
-    /// Sets [`Self::head`] unless the chain is damaged or has other recipients.
-    async fn read_chain(&self, catalog: &Catalog, tip: &mut Tip) -> Result<(), VerbError> {
+    /// The newest record that is not damaged.
+    async fn newest_record(&self, catalog: &Catalog) -> Result<Option<Record>, VerbError> {
         for point in catalog.points().rev() {
-            let record = match self
-                .retry(async || self.repository.record(point.number).await)
-                .await
-            {
-                Err(RepositoryError::Damaged { .. }) => continue,
-                record => record?,
-            };
+            let read = async || self.repository.record(point.number).await;
+            match self.retry(read).await {
+                Err(RepositoryError::Damaged { .. }) => {}
+                record => return Ok(Some(record?)),
+            }
+        }
+        match catalog.points().next() {
+            Some(_) if self.is_starting() => Err(BackupError::UnknownCluster(self.args.url.clone()).into()),
+            _ => Ok(None),
+        }
+    }
+
+    /// Sets [`Self::keep`] from the flags and the newest record.
+    fn settle_retention(&self, catalog: &Catalog, newest: Option<&Record>) -> Result<(), BackupError> {
+        // The destination may have lost what this process has recorded.
+        let found = match newest.map_or(self.keep.get(), Record::keep) {
+            Some(keep) => Found::Recorded(keep),
+            None if catalog.points().next().is_none() => Found::Empty {
+                default: KEEP_DEFAULT,
+            },
+            None => Found::Unrecorded {
+                at_least: self.shortest_retention(catalog),
+            },
+        };
+        let asked = Asked {
+            keep: self.args.keep,
+            shorten_to: self.args.shorten_to,
+        };
+        let keep = asked
+            .settle(found)
+            .map_err(|Shorter { asked, recorded }| BackupError::ShorterKeep { asked, recorded })?;
+        if let Some(keep) = keep {
+            tell(format!("keeping points for {}", in_words(keep)));
+        }
+        self.keep.set(keep);
+        Ok(())
+    }
+
+    /// The shortest retention under which a follower with these intervals would have left all of these
+    /// points. They outlast it by a chain, and by the time between two prunings, which is up to a tenth of
+    /// it.
+    fn shortest_retention(&self, catalog: &Catalog) -> Duration {
+        let points = catalog.restorable();
+        let followed_ms = |point: Option<&&Point>| point.map_or(0, |point| point.followed_ms);
+        let span =
+            Duration::from_millis(followed_ms(points.last()).saturating_sub(followed_ms(points.first())));
+        let overdue = self.args.every.saturating_mul(POINTS_OVERDUE);
+        let chain = self.full_every(self.args.keep).saturating_add(overdue);
+        span.saturating_sub(chain) / 11 * 10
+    }
+
+    fn full_every(&self, keep: Option<Duration>) -> Duration {
+        let default = keep.unwrap_or(Duration::MAX).min(FULL_INTERVAL_DEFAULT);
+        self.args.full_every.unwrap_or(default)
+    }
+
+    /// Sets [`Self::head`] unless the chain is damaged or has other recipients.
+    async fn read_chain(
+        &self,
+        catalog: &Catalog,
+        newest: Option<Record>,
+        tip: &mut Tip,
+    ) -> Result<(), VerbError> {
+        if let Some(record) = newest {
             if !record.recipients.is_empty() && self.args.encrypt_to.is_empty() {
                 return Err(BackupError::WasEncrypted(self.args.url.clone()).into());
             }
@@ -152,7 +229,6 @@ impl Follower<'_> {
             if record.recipients != self.args.encrypt_to {
                 return Ok(());
             }
-            break;
         }
         let check = async || {
             let mut chain = Checked::default();
@@ -196,7 +272,8 @@ impl Follower<'_> {
         mut queued: mpsc::UnboundedReceiver<Queued>,
         report: &mut Report<'_>,
     ) -> Result<!, VerbError> {
-        let (prune_every, mut pruned) = ((self.args.keep / 10).min(PRUNE_INTERVAL_MAX), None::<Instant>);
+        let keep = self.keep.get().unwrap_or(Duration::MAX);
+        let (prune_every, mut pruned) = ((keep / 10).min(PRUNE_INTERVAL_MAX), None::<Instant>);
         while let Some((staged, permit)) = queued.recv().await {
             // A full backup must not fill the queue while it is uploaded.
             drop(permit);
@@ -208,9 +285,16 @@ impl Follower<'_> {
                 recipients: &self.args.encrypt_to,
                 history: &staged.history,
                 base: staged.base(),
+                keep: self.keep.get(),
             };
-            self.retry(async || self.repository.publish(&draft, &tell).await)
-                .await?;
+            let publish = async || {
+                let published = self.repository.publish(&draft, &tell).await;
+                published.inspect_err(|_| self.has_backlog.set(true))
+            };
+            self.retry(publish).await?;
+            if queued.is_empty() {
+                self.has_backlog.set(false);
+            }
             self.uploading.set(None);
             let manifest = &staged.files.0.manifest;
             self.metrics
@@ -226,12 +310,15 @@ impl Follower<'_> {
 
     /// Fails only if the listing shows that the current chain has lost an object.
     async fn prune(&self, number: u64, pending_base: u64) -> Result<(), RepositoryError> {
+        // Without a retention, only what failed writers have left is deleted.
+        let keep = self.keep.get().unwrap_or_else(|| {
+            self.warn("old points are not pruned", &BackupError::NoRetention);
+            Duration::MAX
+        });
         let pruned = match self.repository.catalog().await {
             Ok(catalog) => {
                 catalog.chain(number)?;
-                self.repository
-                    .prune(&catalog, self.args.keep, pending_base)
-                    .await
+                self.repository.prune(&catalog, keep, pending_base).await
             }
             Err(error) => Err(error),
         };

@@ -39,6 +39,9 @@ pub(super) async fn create(
     if !lost.is_empty() && !args.allow_partial {
         return Err(BackupError::Missing(lost).into());
     }
+    if !args.allow_partial {
+        settings::refuse_gaps(&found.settings)?;
+    }
     let directory = order.folder.clone();
     let mut backup = OfflineBackup::begin(order, found.cluster_id)?;
     backup.add_missing_writes(lost_writes);

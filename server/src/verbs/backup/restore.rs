@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use client::Client;
 use client::proto::{BeginRestoreRequest, EndRestoreRequest, KeyRun, UnfinishedRestore};
 use godwit_backup::{
-    self as backup, Chain, Closure, Differences, KeyspaceFile, Part, RestoreError, RestoreOptions, Restored,
-    Selection,
+    self as backup, Chain, Closure, Differences, KeyspaceFile, NewerKeys, Part, RestoreError, RestoreOptions,
+    Restored, Selection,
 };
 use godwit_etcd::admin::Admin;
 use placement::{Keyspace, Settings};
@@ -40,9 +40,17 @@ pub(super) fn select(args: &BackupRestoreArgs) -> Result<Option<Selection>, Verb
         (.., Some(_)) => return Ok(None),
         (None, None, None) => Part::Prefix(Default::default()),
     };
+    let newer = if args.exact {
+        NewerKeys::Delete
+    } else if args.keep_newer || !is_part(args) {
+        // A whole restore finds no keys, unless --into-non-empty keeps them.
+        NewerKeys::Keep
+    } else {
+        NewerKeys::Refuse
+    };
     Ok(Some(Selection {
         part,
-        exact: args.exact,
+        newer,
         skip_leased: args.skip_leased,
     }))
 }
@@ -374,10 +382,14 @@ impl Target<'_> {
         if !self.is_part() {
             cluster.warn_of_gaps(saved).await?;
         }
+        if let Some(selection) = plan.selection.as_ref().filter(|it| it.newer == NewerKeys::Refuse) {
+            Box::pin(self.check_newer_keys(selection)).await?;
+        }
+        let mut uncreated = Vec::new();
         if !plan.brings_settings() {
             rules.bring(cluster).await?;
             if !self.is_part() {
-                cluster
+                uncreated = cluster
                     .prepare_own(saved, plan.is_same_cluster, plan.taken_over)
                     .await?;
             }
@@ -409,7 +421,23 @@ impl Target<'_> {
             Ok(_) => cluster.answer(closure.finish().await)?,
             Err(_) => closure.fail(&tell).await,
         }
-        outcome
+        match outcome {
+            Ok(_) if !uncreated.is_empty() => Err(BackupError::PlainEntities(uncreated).into()),
+            outcome => outcome,
+        }
+    }
+
+    /// Spares a forgotten flag the change of rules and the closure. What an unfinished restore has closed can
+    /// be read only after taking that over, when the restore checks again.
+    async fn check_newer_keys(&self, selection: &Selection) -> Result<(), VerbError> {
+        let unfinished = self.unfinished().await?;
+        if !unfinished
+            .iter()
+            .any(|it| backup::closes_part(it, &selection.part))
+        {
+            backup::check_newer_keys(&self.client, self.chain, selection).await?;
+        }
+        Ok(())
     }
 
     async fn jurisdictions(&self, plan: &Plan, written: &[KeyRun]) -> Result<Jurisdictions, VerbError> {
@@ -447,7 +475,7 @@ impl Target<'_> {
             skip_leased: self.args.skip_leased,
         };
         if !self.is_part() {
-            if !(selection.exact && options.into_non_empty) {
+            if !(selection.is_exact() && options.into_non_empty) {
                 let prepare = Box::pin(async {
                     match plan.brings_settings() {
                         true => {
@@ -505,6 +533,16 @@ impl Target<'_> {
                 differences.changed + differences.unchanged + differences.deleted + differences.others;
             if !self.is_part() && !self.args.into_non_empty && present > 0 {
                 tell("warning: the cluster has keys, so the restore needs --into-non-empty".to_owned());
+            }
+            if differences.others > 0 {
+                match backup::check_newer_keys(&self.client, self.chain, selection).await {
+                    Err(RestoreError::NewerKeys { .. }) => tell(
+                        "warning: the part has keys that the backup lacks, so the restore needs --exact \
+                         or --keep-newer"
+                            .to_owned(),
+                    ),
+                    checked => checked?,
+                }
             }
             if let leased @ 1.. = differences.leased {
                 tell(format!(

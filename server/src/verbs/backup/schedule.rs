@@ -6,9 +6,6 @@ use godwit_backup::{History, Manifest};
 use godwit_bucket::{Kind, Point, Stored};
 use placement::SavedPolicy;
 
-use crate::cli::BackupFollowArgs;
-
-const FULL_INTERVAL_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 const CHAIN_POINTS_MAX: u64 = 2_000;
 /// Incremental backups may reach this multiple of their full backup's size.
 const GROWTH_MAX: u64 = 2;
@@ -68,7 +65,7 @@ pub(super) struct Tip {
 
 impl Tip {
     /// After a number, without a chain.
-    pub(super) fn new(number: u64, args: &BackupFollowArgs) -> Self {
+    pub(super) fn new(number: u64, full_every: Duration) -> Self {
         Self {
             number,
             manifest: None,
@@ -78,7 +75,7 @@ impl Tip {
             time_ms: 0,
             size: ChainSize::default(),
             followed: (1, Instant::now()),
-            full_every: args.full_every.unwrap_or(args.keep.min(FULL_INTERVAL_DEFAULT)),
+            full_every,
             full_not_before: Instant::now(),
         }
     }
@@ -146,23 +143,12 @@ impl ChainSize {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-    use crate::cli::{BackupArgs, BackupVerb, Cli, Command};
 
     #[test]
     fn a_failed_full_backup_does_not_end_the_chain() {
-        let line = ["godwit", "backup", "follow", "repo", "--keep", "1h"];
-        let Command::Backup(BackupArgs {
-            verb: BackupVerb::Follow(args),
-            ..
-        }) = Cli::parse_from(line).command
-        else {
-            panic!("{line:?}");
-        };
         for (points, due, otherwise) in [(0, Plan::Full, Plan::Full), (1, Plan::Anchor, Plan::Incremental)] {
-            let mut tip = Tip::new(points, &args);
+            let mut tip = Tip::new(points, Duration::from_hours(1));
             (tip.size.points, tip.followed.0) = (points, 3_600_000);
             assert_eq!(tip.plan(), otherwise, "without rules");
             tip.followed.0 *= 2;

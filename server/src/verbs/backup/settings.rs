@@ -31,6 +31,19 @@ pub(super) fn save(settings: Option<&Settings>, directory: &Path) -> Result<(), 
     backup::write_settings(directory, &encode(settings)?).map_err(VerbError::in_file(directory))
 }
 
+/// Fails if a backup with these settings would lack the rules or the passwords.
+pub(super) fn refuse_gaps(settings: &Settings) -> Result<(), BackupError> {
+    match settings {
+        Settings { policy: None, .. } => Err(BackupError::SettingsGap(
+            "the rules, limits and models cannot be read from any replica of the placement group",
+        )),
+        Settings { rights, .. } if rights.lacks_passwords => Err(BackupError::SettingsGap(
+            "the passwords can be read only over TLS, with the role backup",
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// The newest settings of a chain. If they lack the rules, those come from the newest backup that has them.
 pub(super) fn read_latest(chain: &Chain) -> Result<Option<Settings>, VerbError> {
     let mut backups = chain.backups().iter().rev();
@@ -130,22 +143,23 @@ impl Cluster<'_> {
     }
 
     /// Adds what the data needs to a cluster that keeps its own settings. `taken_over` is an unfinished restore
-    /// that may have closed the prefixes of collections.
+    /// that may have closed the prefixes of collections. Returns the collections that could not be created.
     pub(super) async fn prepare_own(
         &self,
         saved: Option<&Settings>,
         is_same_cluster: bool,
         taken_over: Option<u64>,
-    ) -> Result<(), VerbError> {
+    ) -> Result<Vec<String>, VerbError> {
+        let mut uncreated = Vec::new();
         if let Some(policy) = saved.and_then(|saved| saved.policy.as_ref()) {
-            self.create_collections(policy, taken_over).await?;
+            uncreated = self.create_collections(policy, taken_over).await?;
             self.warn_of_other_slots(policy).await?;
         }
         if is_same_cluster {
             to_stderr(
                 "the backup is of this cluster, which keeps its newer users, rules, limits and boundaries",
             );
-            return Ok(());
+            return Ok(uncreated);
         }
         to_stderr(
             "with --into-non-empty, the cluster keeps its own users, rules, limits and boundaries; \
@@ -156,7 +170,7 @@ impl Cluster<'_> {
             (revocations.rights.cluster, revocations.policy) = (Realm::default(), None);
             self.restore(revocations).await?;
         }
-        Ok(())
+        Ok(uncreated)
     }
 
     /// Restores everything that must precede the data in a new cluster, except for the users of keyspaces.
@@ -192,11 +206,13 @@ impl Cluster<'_> {
     }
 
     /// A cluster that keeps its own rules still needs the collections, or their entities would be plain keys.
+    /// Returns those that were refused, each with the reason.
     async fn create_collections(
         &self,
         saved: &SavedPolicy,
         taken_over: Option<u64>,
-    ) -> Result<(), VerbError> {
+    ) -> Result<Vec<String>, VerbError> {
+        let mut uncreated = Vec::new();
         for (name, _) in saved.splitting.collections().iter() {
             let known = self.answer(self.admin.collections().await)?.collections;
             if known.iter().all(|collection| collection.name != name) {
@@ -205,13 +221,11 @@ impl Cluster<'_> {
                     None => self.answer(self.admin.create_collection(name).await)?.refused,
                 };
                 if !refused.is_empty() {
-                    warn(&format!(
-                        "the entities of {name:?} are plain keys until `godwit collection create`: {refused}"
-                    ));
+                    uncreated.push(format!("{name:?} ({refused})"));
                 }
             }
         }
-        Ok(())
+        Ok(uncreated)
     }
 
     /// Stored keys name their slot by its number, which may stand for another region here.

@@ -5,5 +5,6 @@ mod chains;
 mod outages;
 mod parts;
 mod points;
+mod retention;
 mod s3;
 pub(crate) mod support;

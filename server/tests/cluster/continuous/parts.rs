@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::collections::two_regions;
 use crate::command_line::{Shell, one_host};
+use crate::harness::Cluster;
 
 fn counts(answer: &Value) -> [u64; 5] {
     ["added", "changed", "deleted", "unchanged", "others"].map(|name| answer[name].as_u64().unwrap())
@@ -30,9 +31,19 @@ async fn a_prefix_returns_and_its_neighbors_keep_their_writes() {
     sh.expect(1, "--into-non-empty", "g backup restore full --exact");
     sh.expect(64, "--prefix", "g backup restore full --exact --prefix ''");
     sh.expect(1, "has no keyspace", "g backup restore full --keyspace shop");
+    let undecided = "g backup restore full --prefix p/";
+    sh.expect(
+        0,
+        "needs --exact or --keep-newer",
+        &format!("{undecided} --dry-run"),
+    );
+    for flags in ["", "--into-non-empty"] {
+        sh.expect(1, "the backup lacks (200)", &format!("{undecided} {flags}"));
+    }
+    sh.expect(64, "--exact", &format!("{undecided} --keep-newer --exact"));
     assert!(sh.run("g kv export") == bad);
 
-    assert_eq!(restore("--hex --prefix 702f"), [1, 201, 0, 99, 200]);
+    assert_eq!(restore("--hex --prefix 702f --keep-newer"), [1, 201, 0, 99, 200]);
     // As after an interruption, only what is left is written.
     assert_eq!(restore("--prefix p/ --exact"), [0, 0, 200, 301, 0]);
     assert!(sh.run("g kv export --prefix p/") == good);
@@ -60,7 +71,11 @@ async fn entities_return_wherever_they_have_moved() {
     let restore = |flags: &str| counts(&sh.json(&format!("g backup restore full --json {flags}")));
     assert_eq!(restore("--entity users/xx --dry-run"), [1, 0, 0, 0, 0]);
     assert_eq!(destroyed.locate().await.unwrap(), None);
-    assert_eq!(restore("--entity users/x"), [0, 1, 0, 0, 1]);
+    for part in ["--entity users/x", "--entity users/y", "--prefix users/"] {
+        sh.expect(1, "--keep-newer", &format!("g backup restore full {part}"));
+    }
+    assert_eq!(moved.get("k").await.unwrap().unwrap().value, "bad");
+    assert_eq!(restore("--entity users/x --keep-newer"), [0, 1, 0, 0, 1]);
     assert_eq!(restore("--entity users/x --exact"), [0, 0, 1, 1, 0]);
     assert_eq!(restore("--entity users/xx"), [1, 0, 0, 0, 0]);
     for (user, region) in [(&moved, "a"), (&destroyed, "b")] {
@@ -73,10 +88,24 @@ async fn entities_return_wherever_they_have_moved() {
     assert_eq!(newer.locate().await.unwrap(), None);
 
     sh.expect(1, "--entity users/ID", "g backup restore full --prefix users/at/");
-    sh.expect(1, "unpin or delete it", "g backup restore full --prefix users/");
+    sh.expect(
+        1,
+        "unpin or delete it",
+        "g backup restore full --prefix users/ --keep-newer",
+    );
     restore("--prefix users/ --exact");
     assert_eq!(sh.run(stored), saved);
     assert_eq!(moved.get("k").await.unwrap().unwrap().value, "saved");
+}
+
+#[tokio::test]
+async fn a_restore_that_cannot_create_a_collection_fails() {
+    let ((_source, sh), target) = tokio::join!(one_host(), Cluster::start(1, 1));
+    sh.run("g collection create users; retry g kv --entity users/ann put k v; g backup create full");
+    let there = format!("export GODWIT_CONNECT={}", target.hosts[0].address);
+    let restore = format!("{there}; g kv put users/plain 1; g backup restore full --into-non-empty");
+    sh.expect(1, "are plain keys until", &restore);
+    assert_eq!(sh.run(&format!("{there}; g kv get users/plain")), "1\n");
 }
 
 /// As after the loss of that host's disk.

@@ -89,6 +89,9 @@ async fn users_revocations_and_auth_come_back() {
     assert_eq!(godwit(&restore).0, Some(0));
 
     secure.ok("security mode observe");
+    secure.add_user("nobody", &[]);
+    secure.fails("--login nobody backup create rest", "with the role backup");
+    secure.ok("--login nobody backup create rest --allow-partial");
     secure.ok("backup create observed");
     Shell::new(&open.addresses()).expect(
         0,
