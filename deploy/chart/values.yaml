@@ -73,8 +73,11 @@ backup:
   schedule: "0 3 * * *"
   # An existing PersistentVolumeClaim.
   claimName: ""
-  # Older backups are deleted once a new one is verified.
-  keep: 7
+  # How many of this cluster's backups stay once a new one is verified. Null: the number that the volume records, which
+  # is 7 for a new one.
+  keep: null
+  # Confirms a `keep` that is lower than the volume's number, by repeating it.
+  shortenTo: null
   # The certificate of a user with the role backup, also for `follow`. Empty: tls.rootSecret.
   secret: ""
   # A Deployment that runs `godwit backup follow`, with or without the job.
@@ -82,7 +85,8 @@ backup:
     # s3://BUCKET/PATH, or a directory below /backups. Empty: no Deployment.
     url: ""
     every: 1m
-    keep: 30d
+    # Empty: the destination's own, which is 30d for a new one. A shorter one needs [--shorten-to, SAME] in `args`.
+    keep: ""
     # age recipients. Without any, backups are not encrypted.
     encryptTo: []
     # Further arguments, such as [--full-every, 7d].

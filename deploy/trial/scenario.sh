@@ -107,13 +107,17 @@ EOF
 }
 
 back_up() {
-  local expired=/var/lib/volumes/backups/godwit.20000101T000000Z
-  mkdir $expired
+  local volume=/var/lib/volumes/backups job
+  local unknown=$volume/godwit.20000101T000000Z
+  mkdir $unknown
   add_claim backups
-  kubectl create job backup --from=cronjob/godwit-backup
-  kubectl wait --for=condition=Complete job/backup --timeout=2m
-  [ ! -e $expired ]
-  godwit backup verify /var/lib/volumes/backups/*
+  for job in first second; do
+    kubectl create job "$job" --from=cronjob/godwit-backup
+    kubectl wait --for=condition=Complete "job/$job" --timeout=2m
+  done
+  # What is no backup of this cluster stays. Two that are left would be no chain, and fail.
+  rmdir $unknown
+  godwit backup verify "$volume"/*
 }
 
 read_everything_through_a_port_forward() {

@@ -34,7 +34,9 @@ spec:
             - follow
             - {{ quote $follow.url }}
             - {{ $follow.every | default "1m" | printf "--every=%s" | quote }}
-            - {{ $follow.keep | default "30d" | printf "--keep=%s" | quote }}
+            {{- with $follow.keep }}
+            - {{ printf "--keep=%s" . | quote }}
+            {{- end }}
             - --scratch-dir=/tmp
             - --metrics-listen=0.0.0.0:9421
             {{- range $follow.encryptTo }}

@@ -15,6 +15,10 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      # Only the pruning has failed, so another attempt would just add a backup.
+      podFailurePolicy:
+        rules:
+          - {action: FailJob, onExitCodes: {operator: In, values: [100]}}
       template:
         metadata:
           labels: {{ $labels }}
@@ -33,8 +37,12 @@ spec:
                   rm -rf $name.partial
                   {{ include "godwit.command" . }} backup create $name.partial
                   godwit backup verify $name.partial
-                  mv $name.partial $name.$(date -u +%Y%m%dT%H%M%SZ)
-                  ls -d $name.????????T??????Z | head -n -{{ int .Values.backup.keep }} | xargs rm -rf
+                  newest=$name.$(date -u +%Y%m%dT%H%M%SZ)
+                  mv $name.partial $newest
+                  godwit backup prune $newest
+                  {{- with .Values.backup.keep }} --keep-last={{ int . }}
+                  {{- with $.Values.backup.shortenTo }} --shorten-to={{ int . }}{{ end }}
+                  {{- end }} || exit 100
               env:
                 - {name: GODWIT_CONNECT, value: {{ include "godwit.seeds" . | quote }}}
               volumeMounts:
