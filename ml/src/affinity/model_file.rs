@@ -164,6 +164,12 @@ impl TrainedModel {
         format!("burn-{:06x}", digest(&self.body()) >> 40)
     }
 
+    /// Whether a forecaster's name is the [version](Self::version) of a model, and not the name of a rule.
+    pub fn is_version(name: &str) -> bool {
+        name.strip_prefix("burn-")
+            .is_some_and(|digits| u32::from_str_radix(digits, 16).is_ok())
+    }
+
     /// The file's bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
         let body = self.body();

@@ -91,6 +91,7 @@ fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
     );
     for line in [
         "profiler.clock_speed=18000",
+        ", a model forecast which region",
         "The price: ",
         "killed under load",
         "none lost",

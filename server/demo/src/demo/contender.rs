@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::proto::{MigrationStatus, PlanOutcome, ShardStatus};
 use controller::config::PolicyName;
+use ml::TrainedModel;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -102,10 +103,13 @@ impl<'a> Contender<'a> {
         seen.note_records(self.trace, rows.filter(|row| row.kind != RowKind::Read));
         let migrations = cluster.migrations().await?;
         let balancer = cluster.retry(|| cluster.admin.status()).await?.balancer;
-        let active = cluster.retry(|| cluster.admin.models("")).await?.active;
         let shards = cluster.shards().await?;
         Ok(Hour {
-            has_model: !active.is_empty() && balancer.is_some_and(|status| status.forecaster == active),
+            has_model: balancer.is_some_and(|status| TrainedModel::is_version(&status.forecaster)),
+            model_home_moves: seen
+                .uncounted(&migrations)
+                .filter(|it| is_models_home_move(it))
+                .count() as u64,
             ended: seen.count(&migrations, &shards),
             shards: shards.len() as u32,
             replicas: shards.iter().map(|shard| shard.replicas.len()).sum(),
@@ -120,6 +124,12 @@ impl<'a> Seen<'a> {
             let key = trace.key(row).as_bytes();
             self.records.insert(key, key.len() as u64 + u64::from(row.bytes));
         }
+    }
+
+    fn uncounted<'m>(&self, migrations: &'m [MigrationStatus]) -> impl Iterator<Item = &'m MigrationStatus> {
+        migrations
+            .iter()
+            .filter(|it| !self.migrations.contains(&it.migration_id))
     }
 
     /// The migrations that have ended since the last call.
@@ -153,5 +163,39 @@ impl<'a> Seen<'a> {
         let from_start = self.records.range(&shard.start[..]..);
         let inside = from_start.take_while(|(key, _)| shard.end.is_empty() || **key < &shard.end[..]);
         inside.map(|(_, bytes)| bytes).sum()
+    }
+}
+
+/// A reason begins with the policy and, unless the move is a reaction, with the forecaster in parentheses.
+fn is_models_home_move(migration: &MigrationStatus) -> bool {
+    let (proposer, _) = migration.reason.split_once(':').unwrap_or_default();
+    migration.state == "Done"
+        && migration.origin == "model"
+        && matches!(migration.kind.as_str(), "home" | "shift")
+        && proposer.split(['(', ')']).any(TrainedModel::is_version)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reactions_and_the_moves_of_rules_are_not_the_models() {
+        let counts = |proposer: &str| {
+            is_models_home_move(&MigrationStatus {
+                state: "Done".to_owned(),
+                origin: "model".to_owned(),
+                kind: "shift".to_owned(),
+                reason: format!("{proposer}: to be nearer"),
+                ..MigrationStatus::default()
+            })
+        };
+        let proposers = [
+            "burn-model (burn-3f2a91)",
+            "burn-model (ewma-0.02)",
+            "burn-model",
+            "reactive",
+        ];
+        assert_eq!(proposers.map(counts), [true, false, false, false]);
     }
 }

@@ -18,8 +18,10 @@ pub(super) struct Hour {
     pub(super) rows: usize,
     /// The mean wait for a CPU, alike for all clusters.
     pub(super) cpu_wait: Duration,
-    /// Whether a model that the cluster has trained made the forecasts.
+    /// Whether a trained model made the forecasts.
     pub(super) has_model: bool,
+    /// The home moves that a trained model's forecast caused.
+    pub(super) model_home_moves: u64,
     pub(super) measured: Measured,
     /// Of `measured`, whose histograms are slow to add up.
     pub(super) latency_sum_us: f64,
@@ -102,6 +104,8 @@ impl Hour {
             write_p50_us: measured.writes.value_at_quantile(0.5),
             write_p99_us: measured.writes.value_at_quantile(0.99),
             home_moves: u64::from(ended.home_moves + ended.shifts),
+            has_model: self.has_model,
+            model_home_moves: self.model_home_moves,
             migrations_started: u64::from(ended.proposed),
             migrations_done: u64::from(ended.done),
             migrations_aborted: u64::from(ended.aborted),

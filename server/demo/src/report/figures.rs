@@ -180,6 +180,12 @@ pub struct WindowPoint {
     pub write_p99_us: u64,
     /// Homes that moved.
     pub home_moves: u64,
+    /// Whether a trained model made the forecasts at the window's end.
+    #[serde(default)]
+    pub has_model: bool,
+    /// The homes that a trained model's forecast moved. The others moved as a reaction, or for balance.
+    #[serde(default)]
+    pub model_home_moves: u64,
     /// Migrations that began.
     pub migrations_started: u64,
     /// Migrations that ended in `Done`.
