@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::Bytes;
 use clap::ValueEnum;
+use godwit_localcluster::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -110,14 +111,14 @@ pub async fn failover(
         tokio::time::sleep(trials.idle).await;
         match loss {
             Loss::Kill => cluster.hosts[lost].kill()?,
-            Loss::Stop => cluster.hosts[lost].signal("STOP")?,
+            Loss::Stop => cluster.hosts[lost].signal(Signal::STOP)?,
         }
         let outage = outage(&stores).await?;
         told(outage);
         outages.push(outage);
         match loss {
             Loss::Kill => cluster.hosts[lost].restart()?,
-            Loss::Stop => cluster.hosts[lost].signal("CONT")?,
+            Loss::Stop => cluster.hosts[lost].signal(Signal::CONT)?,
         }
     }
     Ok(Outages::of(peer.name(), loss, &outages))

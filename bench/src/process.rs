@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Context;
+use godwit_localcluster::Signal;
 use serde::{Deserialize, Serialize};
 
 /// How a process is started.
@@ -105,12 +106,12 @@ impl Process {
         Ok(self.child.kill()?)
     }
 
-    /// Sends a signal, as `STOP`.
+    /// Sends a signal.
     ///
     /// # Errors
     /// When it cannot be sent.
-    pub fn signal(&self, name: &str) -> anyhow::Result<()> {
-        Ok(self.child.signal(name)?)
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        Ok(self.child.signal(signal)?)
     }
 }
 

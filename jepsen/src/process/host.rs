@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use godwit_localcluster::Process;
 
-use super::{interruption, shell};
+use super::interruption;
 use crate::native::FaultControl;
 
 /// A signal that a host may get; SIGKILL has its own call.
@@ -22,12 +22,12 @@ pub enum Signal {
     Terminate,
 }
 
-impl Signal {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Stop => "-STOP",
-            Self::Continue => "-CONT",
-            Self::Terminate => "-TERM",
+impl From<Signal> for godwit_localcluster::Signal {
+    fn from(signal: Signal) -> Self {
+        match signal {
+            Signal::Stop => Self::STOP,
+            Signal::Continue => Self::CONT,
+            Signal::Terminate => Self::TERM,
         }
     }
 }
@@ -193,7 +193,7 @@ impl Host {
     /// Sends a signal; false if there is no process.
     pub(super) fn signal(&mut self, signal: Signal) -> anyhow::Result<bool> {
         let Some(pid) = self.pid() else { return Ok(false) };
-        shell::kill(signal.name(), pid)?;
+        godwit_localcluster::signal_process(pid, signal.into())?;
         match signal {
             Signal::Stop => self.paused = true,
             Signal::Continue => self.paused = false,

@@ -91,13 +91,14 @@ fn outlives_terminal(status: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::shell;
+    use godwit_localcluster::{Signal, signal_process};
+
     use super::*;
 
     #[tokio::test]
     async fn the_first_interrupt_asks_and_the_second_insists() {
         let interruption = Interruption::listen().unwrap();
-        let interrupt = || shell::kill("-INT", std::process::id()).unwrap();
+        let interrupt = || signal_process(std::process::id(), Signal::INT).unwrap();
         interrupt();
         interruption.asked.cancelled().await;
         assert!(!interruption.at_once.is_cancelled());

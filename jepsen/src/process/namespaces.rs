@@ -19,6 +19,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 
 use anyhow::ensure;
+use godwit_localcluster::{Signal, signal_process};
 use godwit_testnet::{Wan, compiler, namespace};
 
 use super::condition::{Conditions, Effect, End, Treatment};
@@ -128,9 +129,10 @@ fn remove(namespace: &str) {
     let pids = shell::run("ip", ["netns", "pids", namespace]).unwrap_or_default();
     for pid in pids
         .split_ascii_whitespace()
-        .filter(|pid| *pid != std::process::id().to_string())
+        .filter_map(|pid| pid.parse().ok())
+        .filter(|pid| *pid != std::process::id())
     {
-        shell::kill("-KILL", pid).ok();
+        signal_process(pid, Signal::KILL).ok();
     }
     shell::run("ip", ["netns", "del", namespace]).ok();
 }

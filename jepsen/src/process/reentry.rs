@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use godwit_localcluster::{Signal, signal_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::condition::End;
@@ -72,7 +73,7 @@ fn run_inside(prefix: &str, arguments: impl IntoIterator<Item = OsString>) -> an
                 _ = interrupted.recv() => {}
                 _ = terminated.recv() => {
                     if let Some(pid) = child.id() {
-                        shell::kill("-TERM", pid).ok();
+                        signal_process(pid, Signal::TERM).ok();
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! Programs of the operating system: `ip`, `nft`, `kill`.
+//! Programs of the operating system: `ip` and `nft`.
 
 use std::ffi::OsStr;
 use std::io::Write;
@@ -29,12 +29,6 @@ pub fn run<S: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = S
         .output()
         .with_context(|| described.clone())?;
     printed(&described, output)
-}
-
-/// Sends a signal such as `-TERM` to a process, or to a group if `pid` is negative. It uses the shell's builtin,
-/// because minimal systems have no kill(1).
-pub fn kill(signal: &str, pid: impl std::fmt::Display) -> anyhow::Result<()> {
-    run("sh", ["-c", r#"kill "$0" "$1""#, signal, &pid.to_string()]).map(drop)
 }
 
 /// Runs a program to its end with `input`.

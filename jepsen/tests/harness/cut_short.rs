@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use godwit_localcluster::{Signal, signal_group, signal_process};
 use tempfile::TempDir;
 
 const HOSTS: usize = 3;
@@ -67,15 +68,11 @@ fn wait_until(run: &mut Child, mut is_met: impl FnMut() -> bool) {
     }
 }
 
-/// Sends a signal to a process, or to a whole group: then the number is negative.
-fn tell(signal: &str, to: i64) {
-    godwit_testnet::shell::kill(signal, to).unwrap();
-}
-
 /// Hosts that were left behind would run for ever, so they are ended before the test fails.
 fn assert_no_host_is_left(folder: &Path) {
     let left = hosts_below(folder);
-    left.iter().for_each(|id| tell("-KILL", i64::from(*id)));
+    left.iter()
+        .for_each(|id| signal_process(*id, Signal::KILL).unwrap());
     assert!(left.is_empty(), "left behind: {left:?}");
 }
 
@@ -110,7 +107,7 @@ fn an_interrupt_ends_faults_and_rounds_and_is_no_violation() {
     let has_ended = |id: &u32| !Path::new(&format!("/proc/{id}")).exists();
     wait_until(&mut run, || hosts.iter().any(has_ended));
     // A terminal tells the whole group.
-    tell("-INT", -i64::from(run.id()));
+    signal_group(run.id(), Signal::INT).unwrap();
     let (said, is_good) = end_of(run);
     assert!(!is_good && said.contains("verdict: invalid"), "{said}");
     assert!(said.contains("the run was interrupted"), "{said}");
@@ -123,7 +120,7 @@ fn a_run_that_is_terminated_takes_its_hosts_with_it() {
     let (_kept, folder) = new_folder();
     let mut run = start(&folder, "none", &[]);
     wait_until(&mut run, || !hosts_below(&folder).is_empty());
-    tell("-TERM", i64::from(run.id()));
+    signal_process(run.id(), Signal::TERM).unwrap();
     let (said, is_good) = end_of(run);
     assert!(!is_good && said.contains("interrupted"), "{said}");
     assert_no_host_is_left(&folder);

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use godwit_localcluster::need;
+use godwit_localcluster::{demanding_turn, need};
 
 const SEED: &str = "1";
 /// How long faults go on: most classes of the mix strike within it.
@@ -27,9 +27,7 @@ fn large_values_survive_moves_between_regions() {
 
 fn run_is_ok(flags: &[&str]) {
     let _alone = crate::CPUS.write();
-    // The long tier runs each test in its own process. The demanding cluster tests take this lock too.
-    let turn = std::fs::File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/demanding.lock")).unwrap();
-    turn.lock().unwrap();
+    let _turn = demanding_turn(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_jepsen"))
         .args(["run", "--seed", SEED, "--out"])

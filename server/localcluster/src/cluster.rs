@@ -10,7 +10,7 @@ use client::proto::{InitRequest, ShardsRequest};
 use client::{AdminClient, AdminError, ClientConfig, StaleAnswers};
 use tokio::time::{Instant, sleep};
 
-use crate::{Certificates, HostSpec, Process, ProcessError};
+use crate::{Certificates, HostSpec, Process, ProcessError, Signal};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -170,7 +170,7 @@ impl LocalCluster {
     /// Sends SIGTERM to all hosts, and SIGKILL to those that still run ten seconds later.
     pub async fn stop(self) {
         let mut processes = self.into_processes();
-        processes.retain_mut(|process| process.is_running() && process.signal("TERM").is_ok());
+        processes.retain_mut(|process| process.is_running() && process.signal(Signal::TERM).is_ok());
         let deadline = Instant::now() + STOP_TIMEOUT;
         while processes.iter_mut().any(Process::is_running) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;

@@ -1,6 +1,8 @@
-//! The CPU time of other processes.
+//! The CPU time of other processes, and the turns of tests that need the CPUs to themselves.
 
+use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 /// The field of `/proc/PID/stat` with the user time, counted after the name. The system time follows.
@@ -16,6 +18,17 @@ pub fn cpu_time(pid: u32) -> io::Result<Duration> {
     Ok(Duration::from_millis(
         1_000 * ticks / rustix::param::clock_ticks_per_second(),
     ))
+}
+
+/// Waits until no other demanding test runs, and keeps them waiting while the file is open. A file is locked,
+/// because the long tier runs each test in its own process. `directory` is cargo's `CARGO_TARGET_TMPDIR`.
+///
+/// # Errors
+/// When the file cannot be created or locked.
+pub fn demanding_turn(directory: impl AsRef<Path>) -> io::Result<File> {
+    let file = File::create(directory.as_ref().join("demanding.lock"))?;
+    file.lock()?;
+    Ok(file)
 }
 
 /// The program's name may hold anything; it ends with the last `)`.

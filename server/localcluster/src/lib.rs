@@ -11,10 +11,12 @@ mod cpu;
 mod host;
 pub mod need;
 mod process;
+mod signal;
 
 pub use address::{NoFreePort, free_address};
 pub use certificates::Certificates;
 pub use cluster::{ClusterError, LocalCluster};
-pub use cpu::cpu_time;
+pub use cpu::{cpu_time, demanding_turn};
 pub use host::HostSpec;
 pub use process::{Process, ProcessError};
+pub use signal::{Signal, signal_group, signal_process};

@@ -5,6 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use crate::{Signal, signal_process};
+
 /// Lines of the log that [`ProcessError::Exited`] quotes.
 const TAIL_LINES: usize = 20;
 
@@ -109,17 +111,9 @@ impl Process {
         ended.map(drop).map_err(|source| self.failed(source))
     }
 
-    /// Sends a signal by its name, such as `TERM` or `STOP`. The caller knows that the process has not been
-    /// reaped, since its id could then be another's.
-    pub fn signal(&self, name: &str) -> Result<(), ProcessError> {
-        // The shell's builtin, because minimal systems have no kill(1).
-        let sent = Command::new("sh")
-            .args(["-c", r#"kill -s "$0" "$1""#, name, &self.id().to_string()])
-            .status();
-        match sent.map_err(|source| self.failed(source))? {
-            status if status.success() => Ok(()),
-            status => Err(self.failed(io::Error::other(format!("kill -s {name}: {status}")))),
-        }
+    /// Sends a signal. The process must not have been reaped, since its id could then be another's.
+    pub fn signal(&self, signal: Signal) -> Result<(), ProcessError> {
+        signal_process(self.id(), signal).map_err(|source| self.failed(source))
     }
 
     fn failed(&self, source: io::Error) -> ProcessError {
@@ -163,7 +157,7 @@ mod tests {
         let mut command = Command::new("sleep");
         command.arg("600");
         let mut process = Process::start(command, &directory.path().join("new/log")).unwrap();
-        process.signal("TERM").unwrap();
+        process.signal(Signal::TERM).unwrap();
         assert_eq!(process.child.wait().unwrap().signal(), Some(15));
         assert!(!process.is_running());
         process.restart().unwrap();

@@ -12,6 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use godwit_localcluster::demanding_turn;
 use rustix::time::{ClockId, clock_gettime};
 
 /// So many tests run however busy the machine is.
@@ -44,9 +45,6 @@ const DEMANDING: &[&str] = &[
 static RUNNING: AtomicUsize = AtomicUsize::new(0);
 /// Held by the one test that probes.
 static NEXT: Mutex<()> = Mutex::new(());
-/// Demanding tests wait for each other at this file's lock, where they do not hold up the rest. The long tier runs
-/// each test in its own process. jepsen's runs take the same lock.
-const DEMANDING_LOCK: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/demanding.lock");
 
 thread_local! {
     static ADMISSION: Admission = admit();
@@ -85,11 +83,8 @@ pub(crate) fn charge(pid: u32) {
 fn admit() -> Admission {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
     let is_demanding = DEMANDING.iter().any(|prefix| test.starts_with(prefix));
-    let _turn = is_demanding.then(|| {
-        let file = File::create(DEMANDING_LOCK).unwrap();
-        file.lock().unwrap();
-        file
-    });
+    // They wait here, where they do not hold up the rest.
+    let _turn = is_demanding.then(|| demanding_turn(env!("CARGO_TARGET_TMPDIR")).unwrap());
     let _next = NEXT.lock().unwrap();
     while !has_room() {}
     RUNNING.fetch_add(1, Ordering::Relaxed);

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use client::{AdminClient, ClientConfig};
-use godwit_localcluster::Process;
+use godwit_localcluster::{Process, Signal, signal_process};
 use tempfile::NamedTempFile;
 
-use super::harness::{PATIENCE, eventually, godwit};
+use super::harness::{PATIENCE, eventually, godwit, signal_named};
 
 /// A running `godwit dev`.
 pub(crate) struct Dev {
@@ -84,16 +84,15 @@ impl Dev {
 impl Drop for Dev {
     /// SIGKILL would orphan the hosts.
     fn drop(&mut self) {
-        if self.process.is_running() && self.process.signal("TERM").is_ok() {
+        if self.process.is_running() && self.process.signal(Signal::TERM).is_ok() {
             self.wait_for_exit();
         }
     }
 }
 
 fn kill(host: &Path) {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", "kill -KILL $0"]).arg(host.file_name().unwrap());
-    assert!(shell.status().unwrap().success());
+    let id = host.file_name().unwrap().to_str().unwrap().parse().unwrap();
+    signal_process(id, Signal::KILL).unwrap();
 }
 
 fn assert_rejected(data: &Path, flags: &[&str], cause: &str) {
@@ -113,7 +112,7 @@ async fn signals_stop_all_hosts_and_the_data_is_kept() {
         dev.kv(&["put", signal, "sent"]);
         let hosts = dev.hosts();
         assert_eq!(hosts.len(), 3);
-        dev.process.signal(signal).unwrap();
+        dev.process.signal(signal_named(signal)).unwrap();
         assert_eq!(dev.wait_for_exit(), Some(0), "{}", dev.printed());
         assert!(!hosts.iter().any(|host| host.exists()));
     }

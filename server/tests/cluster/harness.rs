@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use client::proto::{InitRequest, MigrationStatus, MigrationsRequest, ShardStatus, ShardsRequest};
 use client::{AdminClient, Client, ClientConfig};
-use godwit_localcluster::{HostSpec, Process};
+use godwit_localcluster::{HostSpec, Process, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -116,7 +116,7 @@ impl Host {
     /// Any signal, by its name.
     pub(crate) fn signal(&self, name: &str) {
         let child = self.child.as_ref().expect("the host runs");
-        child.signal(name).unwrap();
+        child.signal(signal_named(name)).unwrap();
     }
 
     /// Waits for the process to end by itself.
@@ -455,6 +455,19 @@ pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
         holds().then_some(()).ok_or("not yet".to_owned())
     })
     .await;
+}
+
+/// A signal by its name in the shell.
+pub(crate) fn signal_named(name: &str) -> Signal {
+    match name {
+        "CONT" => Signal::CONT,
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        _ => panic!("no test sends {name}"),
+    }
 }
 
 /// A key of each shard, spread by its first byte.

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use godwit_localcluster::need;
+use godwit_localcluster::{Signal, need, signal_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -143,11 +143,7 @@ impl Browser {
 impl Drop for Browser {
     /// Ends the driver's process group, which includes the browser.
     fn drop(&mut self) {
-        drop(
-            Command::new("sh")
-                .args(["-c", "kill -KILL -$0", &self.driver.id().to_string()])
-                .status(),
-        );
+        drop(signal_group(self.driver.id(), Signal::KILL));
         drop(self.driver.wait());
     }
 }

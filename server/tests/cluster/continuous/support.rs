@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::UNIX_EPOCH;
 
+use godwit_localcluster::signal_process;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
 use crate::command_line::Shell;
-use crate::harness::{eventually, until};
+use crate::harness::{eventually, signal_named, until};
 
 /// Killed when it is dropped.
 pub(crate) struct Background {
@@ -75,20 +76,13 @@ impl Background {
         until(text, || self.errors().contains(text)).await;
     }
 
-    fn signal(&self, name: &str) {
-        let sent = Command::new("sh")
-            .args(["-c", "kill -s $0 $1", name, &self.child.id().to_string()])
-            .status();
-        assert!(sent.unwrap().success());
-    }
-
     pub(crate) fn has_ended(&mut self) -> bool {
         self.child.try_wait().unwrap().is_some()
     }
 
     /// Sends a signal, and returns the exit code.
     pub(crate) async fn stop(&mut self, signal: &str) -> Option<i32> {
-        self.signal(signal);
+        signal_process(self.child.id(), signal_named(signal)).unwrap();
         self.exit_code().await
     }
 
