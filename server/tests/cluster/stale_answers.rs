@@ -7,10 +7,11 @@ use client::proto::{
     LostShard, MigrationReply, MigrationStatus, MigrationsReply, RecoverPlacementReply, RecoverShardReply,
     Remnant, RulesReply, ShardsReply,
 };
-use placement::Keyspace;
+use client::{AdminClient, AdminError, ClientConfig};
+use placement::{Keyspace, Settings};
 use serde_json::Value;
 
-use crate::harness::contents;
+use crate::harness::{Cluster, contents, eventually};
 use crate::scripted_host::{ScriptedHost, current, stale};
 
 const WARNING: &str = "may be stale";
@@ -113,6 +114,58 @@ async fn keys_are_not_confined_by_a_stale_answer() {
     .await;
     let (code, _, errors) = host.run("admin rules prefix p --regions eu").await;
     assert!(code == Some(1) && errors.contains("cannot be met"), "{errors}");
+}
+
+/// A host's reply, and whether it is marked as stale.
+async fn ask<T>(
+    address: &str,
+    call: impl AsyncFnOnce(AdminClient) -> Result<T, AdminError>,
+) -> Result<(T, bool), String> {
+    let (mark, marks) = std::sync::mpsc::channel();
+    let admin = AdminClient::new(ClientConfig::new([address])).unwrap();
+    let reply = call(admin.on_stale(move |_| mark.send(()).unwrap())).await;
+    Ok((
+        reply.map_err(|error| error.to_string())?,
+        marks.try_recv().is_ok(),
+    ))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_without_a_placement_replica_passes_the_mark_on() {
+    let mut cluster = Cluster::start(4, 1).await;
+    let mut voters = Vec::new();
+    for replica in cluster.placement_group().await.replicas {
+        voters.push(cluster.index_of(replica.host_id).await);
+    }
+    let relay = (0..4).find(|host| !voters.contains(host)).unwrap();
+    let [relay, voter] = [relay, voters[0]].map(|host| cluster.hosts[host].address.clone());
+    let has_policy = || async {
+        let (reply, is_marked) = ask(&relay, async |admin| admin.export_settings().await).await?;
+        let settings: Settings = serde_json::from_slice(&reply.settings).unwrap();
+        Ok((settings.policy.is_some(), is_marked))
+    };
+    eventually("the policy is current", || async {
+        let answer = has_policy().await?;
+        (answer == (true, false))
+            .then_some(())
+            .ok_or(format!("{answer:?}"))
+    })
+    .await;
+
+    voters.iter().for_each(|voter| cluster.hosts[*voter].kill());
+    assert_eq!(eventually("an answer", has_policy).await, (false, true));
+
+    // One voter of three knows the policy, but not whether it is the latest.
+    cluster.hosts[voters[0]].start("");
+    let rules = eventually("the rules are shown", || {
+        ask(&voter, async |admin| admin.rules().await)
+    });
+    assert!(rules.await.1);
+    let is_marked = eventually("the policy is relayed", || async {
+        let (has_policy, is_marked) = has_policy().await?;
+        has_policy.then_some(is_marked).ok_or_else(String::new)
+    });
+    assert!(is_marked.await);
 }
 
 /// The fields that matter here of `godwit.keyspace.ListReply`, which its crate does not export.

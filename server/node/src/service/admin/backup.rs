@@ -40,7 +40,8 @@ impl BackupAdmin for AdminService {
         request: Request<ExportSettingsRequest>,
     ) -> Result<Response<ExportSettingsReply>, Status> {
         let actor = Actor::of(request.extensions());
-        let (policy, moves_due) = self.saved_policy(request).await.unwrap_or_default();
+        let saved = self.saved_policy(request).await;
+        let (policy, moves_due) = saved.inspect_err(|_| self.mark_stale()).unwrap_or_default();
         // Without a placement replica in reach, the stored rights are the ones in force.
         drop(timeout(REFRESH_TIMEOUT, self.host.refresh_auth(false)).await);
         let held = self.host.security().rights();
@@ -149,10 +150,12 @@ impl AdminService {
         let mut copy = Request::new(ExportSettingsRequest {});
         copy.metadata_mut().clone_from(request.metadata());
         let reply = timeout(FORWARD_TIMEOUT, other.export_settings(passed_on(copy))).await;
-        let reply = reply
-            .map_err(|error| Status::unavailable(error.to_string()))??
-            .into_inner();
-        Ok((decode(&reply.settings)?.policy, reply.moves_due))
+        let reply = reply.map_err(|error| Status::unavailable(error.to_string()))??;
+        // A reply without a policy is passed over, and its mark with it.
+        Ok(match decode(&reply.get_ref().settings)?.policy {
+            Some(policy) => (Some(policy), self.relay(reply).moves_due),
+            None => (None, 0),
+        })
     }
 
     async fn restore_policy(&self, mut policy: SavedPolicy) -> Result<(), Status> {

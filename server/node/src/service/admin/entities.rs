@@ -64,7 +64,7 @@ impl AdminService {
         if home.host_id != self.host.id().0 {
             let mut admin = PlacementAdminClient::new(self.admin_at(&home.address, &request)?);
             return match tokio::time::timeout(HOME_TIMEOUT, admin.explain_entity(passed_on(request))).await {
-                Ok(Ok(reply)) => Ok(reply.into_inner()),
+                Ok(Ok(reply)) => Ok(self.relay(reply)),
                 Ok(Err(status)) if !is_silence(&status) => Err(status),
                 _ => Ok(unavailable(listed, "its shard's home does not answer")),
             };

@@ -170,8 +170,21 @@ impl AdminService {
             }
         };
         if tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
-            self.host.quorums().note_stale_read(self.host.uptime());
+            self.mark_stale();
         }
+    }
+
+    /// Unwraps another host's reply. If it is marked as stale, so is the reply that is made from it.
+    pub(super) fn relay<T>(&self, reply: Response<T>) -> T {
+        if reply.metadata().contains_key(client::AdminClient::STALE_METADATA) {
+            self.mark_stale();
+        }
+        reply.into_inner()
+    }
+
+    /// Marks the answers of the operators' calls that are under way.
+    pub(super) fn mark_stale(&self) {
+        self.host.quorums().note_stale_read(self.host.uptime());
     }
 
     /// Reads the placement state of this host.

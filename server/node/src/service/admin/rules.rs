@@ -33,6 +33,8 @@ pub(in crate::service) fn server(admin: AdminService) -> PlacementAdminServer<Ad
 #[godwit_rpc::service]
 impl PlacementAdmin for AdminService {
     async fn rules(&self, request: Request<RulesRequest>) -> Result<Response<RulesReply>, Status> {
+        // If the controller does not answer, this host's replica does.
+        answer_or_forward!(self, request, PlacementAdminClient::rules);
         let Some(controller) = self.controller.current() else {
             let forwarded = async {
                 PlacementAdminClient::new(self.leader(&request)?)
