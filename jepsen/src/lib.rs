@@ -15,6 +15,7 @@
 //!
 //! Start reading at [`history`], then [`linearizability`], then [`run`].
 
+mod auto_move;
 pub mod events;
 pub mod generate;
 pub mod history;

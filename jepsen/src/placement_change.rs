@@ -1,10 +1,9 @@
-//! Random changes of placement, for simulated clusters and for real processes: standbys, vote shifts, rules, and
-//! the moves that the planner makes by itself.
+//! Random changes of placement, for simulated clusters and real processes: standbys, vote shifts and rules.
 
 use client::proto::change_replicas_request::Change;
 use client::proto::{
-    ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, CloseWindowRequest, SetBalancerRequest,
-    SetPrefixRuleRequest, ShardStatus, Survive, VoteShift,
+    ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, SetPrefixRuleRequest, ShardStatus, Survive,
+    VoteShift,
 };
 use client::{AdminClient, AdminError};
 use godwit_testnet::REGIONS;
@@ -23,8 +22,6 @@ pub(crate) enum PlacementChange {
     Shift,
     /// The survival goal, the limit on standbys or a prefix rule changes.
     Rules,
-    /// A window ends, and the planner moves what it sees fit.
-    AutoMove,
 }
 
 /// Hosts go round the regions by their number.
@@ -33,14 +30,13 @@ pub(crate) fn region_of(host: usize) -> String {
 }
 
 impl PlacementChange {
-    pub(crate) const ALL: [Self; 4] = [Self::Standby, Self::Shift, Self::Rules, Self::AutoMove];
+    pub(crate) const ALL: [Self; 3] = [Self::Standby, Self::Shift, Self::Rules];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Standby => "standby",
             Self::Shift => "shift",
             Self::Rules => "change-rules",
-            Self::AutoMove => "auto-move",
         }
     }
 
@@ -66,7 +62,6 @@ impl PlacementChange {
                     .is_empty()
                     .then_some(self);
             }
-            (Self::AutoMove, _) => return (end_window(admin).await.ok()? > 0).then_some(self),
             (Self::Shift, Some(shard)) => (self, *shard, shift(shard, chance)?),
             _ => {
                 let shard = pick(chance, &idle)?;
@@ -86,28 +81,6 @@ impl PlacementChange {
             .is_empty()
             .then_some(kind)
     }
-}
-
-/// The number of moves that the planner proposed.
-async fn end_window(admin: &AdminClient) -> Result<u32, AdminError> {
-    let plan = admin.dry_run(false).await?;
-    // Windows are driven from here, so each new controller begins without a policy.
-    if plan.policy.is_empty() {
-        admin
-            .set_balancer(SetBalancerRequest {
-                policy: "last-window".to_owned(),
-                window: plan.window,
-                replicas: false,
-            })
-            .await?;
-    }
-    let closed = admin
-        .close_window(CloseWindowRequest {
-            window: plan.window,
-            settle_ms: 0,
-        })
-        .await?;
-    Ok(closed.outcome.map_or(0, |outcome| outcome.proposed))
 }
 
 fn toggle_standby(shard: &ShardStatus, hosts: &[u64], chance: &mut Chance) -> Option<Change> {

@@ -33,7 +33,7 @@ use crate::swarm::{
     PartsError, load_shortfalls, mechanisms,
 };
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
-use crate::{tenants, totals_file};
+use crate::{auto_move, tenants, totals_file};
 
 /// How long clients work before the first fault, and after the last.
 const CALM: Duration = Duration::from_secs(3);
@@ -128,6 +128,18 @@ impl RunOptions {
         }
     }
 
+    /// Whether a swarm run draws this fault of the default mix. Other runs have all of them.
+    fn draws_fault(&self, name: &str) -> bool {
+        !self.parts.has(Part::Health) || Parts::draws(self.seed, name, 400)
+    }
+
+    fn has_auto_moves(&self) -> bool {
+        self.nemeses.as_deref().is_some_and(|named| match named {
+            [] => self.draws_fault(auto_move::NAME),
+            named => nemesis::includes(named, auto_move::NAME),
+        })
+    }
+
     fn deadline(&self) -> Duration {
         self.wan.map_or(DEADLINE, |_| WAN_DEADLINE)
     }
@@ -217,6 +229,7 @@ fn cluster_options(options: &RunOptions, preload: Option<PathBuf>) -> ClusterOpt
         hosts: options.hosts,
         shards: options.shards,
         parts: options.parts.clone(),
+        has_auto_moves: options.has_auto_moves(),
         previous: options.previous.clone(),
         split_at: cuts(options.shards),
         seed: options.seed,
@@ -291,7 +304,7 @@ async fn attend(
         let trying = healed.run_until_cancelled(Box::pin(former.keep_trying()));
         let (tormented, automatic, ..) =
             tokio::join!(tormenting, run_tenants(cluster, &healed), operating, trying);
-        let recovery = recover(options, cluster, recorder).await;
+        let (recovery, ()) = tokio::join!(recover(options, cluster, recorder), stop_auto_moves(cluster));
         Box::pin(operator.reopen_drained()).await;
         tokio::time::sleep(CALM).await;
         stop.cancel();
@@ -371,6 +384,12 @@ async fn run_holders(options: &RunOptions, cluster: &Cluster, stop: &Cancellatio
     Some(reads.total)
 }
 
+async fn stop_auto_moves(cluster: &Cluster) {
+    if let (true, Ok(admin)) = (cluster.options().has_auto_moves, cluster.admin()) {
+        tenants::stop_balancer(&admin).await;
+    }
+}
+
 /// What the cluster did by itself, if it is to have tenants.
 async fn run_tenants(cluster: &Cluster, healed: &CancellationToken) -> BTreeMap<String, u64> {
     let Some(admin) = cluster
@@ -429,7 +448,7 @@ async fn torment(
             limit.await;
             return (BTreeMap::new(), None);
         }
-        Some(named) if named.is_empty() => default_mix(cluster),
+        Some(named) if named.is_empty() => default_mix(options, cluster),
         Some(named) => named.clone(),
     };
     let of_parts = FAULTS_OF_PARTS
@@ -457,10 +476,9 @@ fn swarm_mix() -> impl Iterator<Item = &'static str> {
 }
 
 /// The default mix, or a swarm run's share of it, as far as this machine and build can do it.
-fn default_mix(cluster: &Cluster) -> Vec<String> {
-    let options = cluster.options();
+fn default_mix(options: &RunOptions, cluster: &Cluster) -> Vec<String> {
     nemesis::default_mix()
-        .filter(|name| !options.parts.has(Part::Health) || Parts::draws(options.seed, name, 400))
+        .filter(|name| options.draws_fault(name))
         .filter(|name| nemesis::available(cluster, name).is_none())
         .map(str::to_owned)
         .collect()

@@ -23,15 +23,14 @@ use crate::{
     proto::{
         CancelReply, CancelRequest, ChangeAdmissionReply, ChangeAdmissionRequest, ChangeLimitsReply,
         ChangeLimitsRequest, ChangeModelReply, ChangeModelRequest, ChangeWindowsReply, ChangeWindowsRequest,
-        CloseWindowReply, CloseWindowRequest, DepartureReply, DepartureRequest, DryRunReply, DryRunRequest,
-        ExplainReply, ExplainRequest, HistoryReply, HistoryRequest, HostsReply, HostsRequest, InitReply,
-        InitRequest, JoinReply, JoinRequest, LimitsReply, LimitsRequest, LoadReply, LoadRequest,
-        MergeShardRequest, MigrationReply, MigrationsReply, MigrationsRequest, ModelsReply, ModelsRequest,
-        MoveHomeRequest, MoveReplicaRequest, RecoverShardReply, RecoverShardRequest, ReplicaStatesReply,
-        ReplicaStatesRequest, RestoreTrustReply, RestoreTrustRequest, ScrubReply, ScrubRequest,
-        SetBalancerReply, SetBalancerRequest, ShardsReply, ShardsRequest, SplitShardRequest, StatusReply,
-        StatusRequest, TrustReply, TrustRequest, UsageReply, UsageRequest, WindowsReply, WindowsRequest,
-        admin_client,
+        DepartureReply, DepartureRequest, DryRunReply, DryRunRequest, ExplainReply, ExplainRequest,
+        HistoryReply, HistoryRequest, HostsReply, HostsRequest, InitReply, InitRequest, JoinReply,
+        JoinRequest, LimitsReply, LimitsRequest, LoadReply, LoadRequest, MergeShardRequest, MigrationReply,
+        MigrationsReply, MigrationsRequest, ModelsReply, ModelsRequest, MoveHomeRequest, MoveReplicaRequest,
+        RecoverShardReply, RecoverShardRequest, ReplicaStatesReply, ReplicaStatesRequest, RestoreTrustReply,
+        RestoreTrustRequest, ScrubReply, ScrubRequest, SetBalancerReply, SetBalancerRequest, ShardsReply,
+        ShardsRequest, SplitShardRequest, StatusReply, StatusRequest, TrustReply, TrustRequest, UsageReply,
+        UsageRequest, WindowsReply, WindowsRequest, admin_client,
     },
     seam::within,
     setback::{Kind, Refusal},
@@ -442,14 +441,6 @@ impl AdminClient {
         .await
     }
 
-    /// Ends a window of workload time. The answer may take the request's `settle_ms` longer than the deadline.
-    pub async fn close_window(&self, request: CloseWindowRequest) -> Result<CloseWindowReply, AdminError> {
-        let settling = Duration::from_millis(request.settle_ms.into());
-        let limit = self.shared.config.deadline.saturating_add(settling);
-        let ask = |mut admin: Admin, request| async move { admin.close_window(request).await };
-        self.call_within(limit, Effect::Changes, request, ask).await
-    }
-
     async fn call<Q, R, F>(
         &self,
         effect: Effect,
@@ -461,23 +452,7 @@ impl AdminClient {
         R: Send + Sync,
         F: Future<Output = Result<Response<R>, Status>> + Send,
     {
-        self.call_within(self.shared.config.deadline, effect, request, ask)
-            .await
-    }
-
-    /// Asks the endpoints in turn, each for at most `limit`.
-    async fn call_within<Q, R, F>(
-        &self,
-        limit: Duration,
-        effect: Effect,
-        request: Q,
-        ask: impl Fn(Admin, Q) -> F + Sync,
-    ) -> Result<R, AdminError>
-    where
-        Q: Clone + Sync,
-        R: Send + Sync,
-        F: Future<Output = Result<Response<R>, Status>> + Send,
-    {
+        let limit = self.shared.config.deadline;
         self.call_service(limit, effect, request, |channel, request| {
             ask(self.stub(channel), request)
         })
@@ -488,7 +463,7 @@ impl AdminClient {
         Admin::new(channel).max_decoding_message_size(self.shared.config.limits.reply_bytes_max)
     }
 
-    /// As [`AdminClient::call_within`], for any service.
+    /// Asks the endpoints of any service in turn, each for at most `limit`.
     pub(crate) async fn call_service<Q, R, F>(
         &self,
         limit: Duration,

@@ -125,7 +125,7 @@ pub struct BalancerConfig {
     pub history_until_ms: u64,
     /// Added to each time of `history` that counts. A fast clock needs it, since its times lie beyond any log's.
     pub history_shift_ms: u64,
-    /// Close windows through the admin service instead of by the clock. For replays.
+    /// Must be `false`: the clock ends every window. For replays, set `profiler.clock_speed`.
     pub external_windows: bool,
     /// Disk space for past windows' access counts, on each host that can become the controller. 0: none.
     pub archive_bytes_max: u64,
@@ -141,7 +141,7 @@ pub struct BalancerConfig {
 impl BalancerConfig {
     /// Whether the cluster can train models by itself.
     pub fn trains(&self) -> bool {
-        self.retrain_interval_ms > 0 && self.archive_bytes_max > 0 && !self.external_windows
+        self.retrain_interval_ms > 0 && self.archive_bytes_max > 0
     }
 }
 

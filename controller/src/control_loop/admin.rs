@@ -1,8 +1,6 @@
 //! What the admin service asks of the controller. Each call goes to the part that owns the answer.
 
-use std::time::Duration;
-
-use client::proto::{CloseWindowReply, CopyProgress, PlanOutcome, ReadLeases};
+use client::proto::{CopyProgress, PlanOutcome, ReadLeases};
 use futures_util::future::BoxFuture;
 use placement::planner::quorum::QuorumRounds;
 use placement::planner::{Account, Plan};
@@ -35,11 +33,6 @@ impl Controller {
         replicas: bool,
     ) -> Answer<'_, PlanOutcome> {
         Box::pin(self.rebalancer.set_balancer(policy, open, replicas))
-    }
-
-    /// Ends a window, plans the next one, and waits up to `settle` for its moves.
-    pub fn close_window(&self, window: WindowId, settle: Duration) -> Answer<'_, CloseWindowReply> {
-        Box::pin(self.rebalancer.close_window(window, settle))
     }
 
     /// What would be proposed for the open window, of homes and replicas.

@@ -15,10 +15,13 @@ use super::Migrator;
 impl Migrator {
     pub(crate) async fn propose_all(&self, proposals: Vec<Proposal>) -> Vec<Option<Response>> {
         let admitted = self.admitted(proposals).into_iter();
-        join_all(
-            admitted
-                .map(|proposal| async move { self.term.write_batched(Command::Propose(proposal?)).await }),
-        )
+        join_all(admitted.map(|proposal| async move {
+            let response = self.term.write_batched(Command::Propose(proposal?)).await;
+            if !matches!(response, Some(Response::Accepted(_))) {
+                tracing::debug!(?response, "a proposal was not accepted");
+            }
+            response
+        }))
         .await
     }
 
@@ -37,10 +40,7 @@ impl Migrator {
                 }
                 // Unchanged: the same move is in shadow already.
                 Some(Response::Accepted(Accepted::Shadowed | Accepted::Unchanged)) => outcome.shadowed += 1,
-                response => {
-                    tracing::debug!(?response, "a proposal was not accepted");
-                    outcome.refused += 1;
-                }
+                _ => outcome.refused += 1,
             }
         }
         let (deadline, mut changes) = (Instant::now() + timeout, self.term.changes());

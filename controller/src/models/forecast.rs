@@ -23,10 +23,6 @@ pub(crate) const HORIZON_WINDOWS: u32 = 24 * 7;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum PolicyError {
-    #[error(
-        "the policy burn-model needs balancer.model_file, an active model, or balancer.retrain_interval_ms"
-    )]
-    NoModel,
     #[error(transparent)]
     Model(#[from] ModelFileError),
     #[error("{path}: {source}")]
@@ -78,8 +74,7 @@ pub fn forecaster(
             match model {
                 Some(model) => guarded(Box::new(HostAffinityModel::new(model, zones)), zones, opened),
                 // Until one is trained.
-                None if !config.external_windows => Box::new(slow_average(zones)),
-                None => return Err(PolicyError::NoModel),
+                None => Box::new(slow_average(zones)),
             }
         }
     }))

@@ -76,11 +76,8 @@ struct Reviewer {
 }
 
 impl Partitioner {
-    /// Takes in a window that has ended. Windows that are driven from outside are no measure of time.
+    /// Takes in a window that has ended.
     pub(crate) async fn review_boundaries(&self, window: &ClusterWindow) {
-        if self.term.config().balancer.external_windows {
-            return;
-        }
         // A file that cannot be read has its own alarm.
         let rtt = self.observer.rtt().unwrap_or_default();
         let (reviewer, samples) = {

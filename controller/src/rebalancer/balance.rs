@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use client::proto::{CloseWindowReply, PlanOutcome};
+use client::proto::PlanOutcome;
 use futures_util::future::join_all;
 use godwit_control::profiler::{ClusterWindow, WindowReport};
 use godwit_control::proto::TakeWindowRequest;
@@ -20,7 +20,7 @@ use placement::planner::{
     Forecast, Mode, MoveKind, Plan, PlanCosts, PlanMemory, PlanOptions, PlannedMove, affinity_entries,
 };
 use placement::{
-    Command, HostId, HostState, MigrationState, Proposal, ProposalKind, Reasons, Room, WindowId, Work, Zone,
+    Command, HostId, HostState, MigrationState, Proposal, ProposalKind, Reasons, Room, WindowId, Work,
 };
 use tokio::sync::OwnedMutexGuard;
 
@@ -60,10 +60,10 @@ struct WindowPlan {
 }
 
 impl Rebalancer {
-    /// Starts the configured policy, and ends windows by the clock unless they are driven from outside.
+    /// Starts the configured policy, and ends windows by the clock.
     pub(crate) async fn balance(self) {
         let config = self.term.config();
-        if !config.balancer.enabled || config.balancer.external_windows {
+        if !config.balancer.enabled {
             return;
         }
         let window_ms = config.profiler.real_window_ms();
@@ -81,7 +81,7 @@ impl Rebalancer {
             let ended = open(now_ms);
             self.refill_for(ended, Duration::from_millis(window_ms - now_ms % window_ms))
                 .await;
-            if let Err(e) = self.close_window(ended, Duration::ZERO).await {
+            if let Err(e) = self.close_window(ended).await {
                 tracing::warn!(window = ended.0, error = %e, "a window was not planned");
             }
         }
@@ -147,7 +147,7 @@ impl Rebalancer {
                     })
                     .await?
             }
-            None => self.spread_by_number(self.logged_window(open)),
+            None => self.spread_by_number(open),
         };
         self.migrator
             .carry_through(&mut outcome, proposals, HOMES_SETTLE)
@@ -163,44 +163,38 @@ impl Rebalancer {
     }
 
     /// Ends a window and places the next one.
-    pub(crate) async fn close_window(
-        &self,
-        window: WindowId,
-        settle: Duration,
-    ) -> Result<CloseWindowReply, BalanceError> {
+    async fn close_window(&self, window: WindowId) -> Result<(), BalanceError> {
         let mut balancer = self.balancer.clone().lock_owned().await;
-        let logged = self.logged_window(window);
         let open = self.term.state().window();
-        if logged < open {
+        if window < open {
             return Err(BalanceError::StaleWindow {
                 asked: window.0,
                 open: open.0,
             });
         }
-        let (counted, local_accesses) = self.collect(window).await;
+        let counted = self.collect(window).await;
         self.partitioner.review_boundaries(&counted).await;
         let closed = Command::CloseWindow {
-            window: logged,
+            window,
             now_ms: self.term.now_ms(),
         };
         self.term.write(&closed).await.ok_or(BalanceError::Deposed)?;
         let counts = self.models.window_counts(&counted);
-        let accesses = counts.accesses();
         if let Some(ppm) = counted.lease_reads_ppm() {
             self.planning().lease_reads_ppm = Some(ppm);
         }
         let exists = |shard| self.term.state().shard(shard).is_some();
         self.planning().write_sizes.observe(&counted, exists);
         let lease_reads = self.lease_reads_ppm();
-        self.record_gains(logged, &counted, lease_reads).await;
+        self.record_gains(window, &counted, lease_reads).await;
         let windows = self.models.archive_window(&counts).await;
         if let Err(error) = self.models.renew_forecaster(&mut balancer, window).await {
             tracing::warn!(%error, "what forecasts stays as it is, and is renewed once that can be read");
         }
-        let (next, mut outcome) = (WindowId(window.0 + 1), PlanOutcome::default());
+        let next = WindowId(window.0 + 1);
         let planning =
             move |this: &Self| (this.plan_window(&mut balancer, next, &counts, &counted), balancer);
-        // The balancer stays locked until the plan is carried out.
+        // The balancer stays locked until the plan is proposed.
         let (planned, _balancer) = self.term.off_runtime(self, planning).await;
         if let Some(WindowPlan {
             policy,
@@ -211,22 +205,14 @@ impl Rebalancer {
         {
             self.models.retrain_if_due(policy, &model, windows);
             self.models.defer_upkeep(&mut proposals);
-            outcome.model = model;
             let recording = async {
                 for entry in &affinities {
                     self.term.write(entry).await;
                 }
             };
-            tokio::join!(
-                recording,
-                self.migrator.carry_through(&mut outcome, proposals, settle)
-            );
+            tokio::join!(recording, self.migrator.propose_all(proposals));
         }
-        Ok(CloseWindowReply {
-            accesses,
-            local_accesses,
-            outcome: Some(outcome),
-        })
+        Ok(())
     }
 
     /// Learns from the window that has ended and plans the `next`; `None` without a forecaster.
@@ -252,25 +238,15 @@ impl Rebalancer {
         if !is_shadowed && !self.only_reacts(policy, &model) {
             self.anticipate_reads(&forecast);
         }
-        let mut proposals = match follows_windows(policy) {
-            true => self.plan(balancer, policy, &forecast, next, Mode::HomesAndReplicas)?,
+        let proposals = match follows_windows(policy) {
+            true => self.startable(self.plan(balancer, policy, &forecast, next, Mode::HomesAndReplicas)?),
             false => Vec::new(),
         };
-        match self.term.config().balancer.external_windows {
-            true => proposals.extend(self.react_to_window(counted, next)?),
-            false => proposals = self.startable(proposals),
-        }
         let (view, accessed) = (
             self.copy_placement().view,
             Vec::from_iter(counted.shards.keys().copied()),
         );
-        let affinities = affinity_entries(
-            &view,
-            &forecast,
-            &accessed,
-            self.logged_window(next),
-            self.term.now_ms(),
-        );
+        let affinities = affinity_entries(&view, &forecast, &accessed, next, self.term.now_ms());
         Ok(Some(WindowPlan {
             policy,
             model,
@@ -297,21 +273,19 @@ impl Rebalancer {
         }
     }
 
-    /// Has every host hand in its counts. Returns them with the number of accesses served in their own zone.
-    async fn collect(&self, window: WindowId) -> (ClusterWindow, u64) {
-        let hosts: Vec<(HostId, Zone, String)> = {
+    /// Has every host hand in its counts.
+    async fn collect(&self, window: WindowId) -> ClusterWindow {
+        let hosts: Vec<(HostId, String)> = {
             let state = self.term.state();
             let up = state.hosts().values().filter(|host| host.state == HostState::Up);
-            up.map(|host| (host.id, host.zone.clone(), host.address.clone()))
-                .collect()
+            up.map(|host| (host.id, host.address.clone())).collect()
         };
         let asking = hosts
             .iter()
-            .map(|(host, _, address)| self.take_window(*host, address, window));
+            .map(|(host, address)| self.take_window(*host, address, window));
         let reports = join_all(asking).await;
         let mut merged = ClusterWindow::empty(window);
-        let mut local = 0;
-        for ((host, zone, _), report) in hosts.iter().zip(reports) {
+        for ((host, _), report) in hosts.iter().zip(reports) {
             let report = match report {
                 Ok(report) => report,
                 Err(reason) => {
@@ -319,12 +293,11 @@ impl Rebalancer {
                     continue;
                 }
             };
-            local += accesses_from(&report, zone);
             if let Err(e) = merged.merge(report) {
                 tracing::warn!(%host, error = %e, "a host's counts do not fit");
             }
         }
-        (merged, local)
+        merged
     }
 
     async fn take_window(
@@ -355,11 +328,7 @@ impl Rebalancer {
         };
         let decode = move || serde_json::from_slice::<WindowReport>(&report);
         let report = self.term.env().blocking.run(decode).await?;
-        // Clients that replay a trace say themselves when an access was.
-        Ok(match self.term.config().balancer.external_windows {
-            true => report,
-            false => report.on_clock(self.term.config().profiler.workload_ms(self.term.now_ms())),
-        })
+        Ok(report.on_clock(self.workload_ms()))
     }
 
     /// The proposals of a plan for `window`.
@@ -374,7 +343,7 @@ impl Rebalancer {
             _ => REPLICAS_SETTLE.as_millis() as u64,
         };
         let now_ms = self.term.now_ms();
-        planned.proposal(policy, self.logged_window(window), now_ms, now_ms + life_ms)
+        planned.proposal(policy, window, now_ms, now_ms + life_ms)
     }
 
     /// Plans and moves, round after round, until replicas and homes are where the forecast wants them.
@@ -454,7 +423,7 @@ impl Rebalancer {
     pub(super) fn only_reacts(&self, policy: PolicyName, forecaster: &str) -> bool {
         policy == PolicyName::BurnModel
             && forecaster == forecast::slow_average(&[]).name()
-            && self.reacts_by_default()
+            && self.term.config().balancer.enabled
     }
 
     /// Calls the planner. Only within [`Term::off_runtime`](crate::term::Term::off_runtime).
@@ -466,11 +435,11 @@ impl Rebalancer {
         phases: &Phases,
         judge: impl FnOnce(&QuorumInput<'_>) -> T,
     ) -> Result<T, BalanceError> {
-        let traffic = (!self.term.config().balancer.external_windows).then(|| self.observer.traffic());
+        let traffic = self.observer.traffic();
         let conditions = Conditions {
             forecast,
             phases,
-            traffic: traffic.as_deref(),
+            traffic: Some(&traffic),
             rtt: &self.observer.rtt()?,
             costs: &PlanCosts::for_window(self.term.window_length().as_ms())
                 .under_cpu_wait(self.observer.cpu_shortage()),
@@ -545,18 +514,4 @@ impl Rebalancer {
         });
         picked.collect()
     }
-
-    /// The number of a window in the placement log, where windows only rise. By the clock it is the window's own; a
-    /// replay that is driven from outside may begin again at an earlier hour, so there its windows are counted.
-    pub(super) fn logged_window(&self, window: WindowId) -> WindowId {
-        match self.term.config().balancer.external_windows {
-            true => self.term.state().window(),
-            false => window,
-        }
-    }
-}
-
-fn accesses_from(report: &WindowReport, zone: &Zone) -> u64 {
-    let origins = report.shards.values().filter_map(|shard| shard.origins.get(zone));
-    origins.map(|used| used.reads() + used.writes()).sum()
 }

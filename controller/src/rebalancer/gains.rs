@@ -52,7 +52,7 @@ fn measured(
     .collect()
 }
 
-pub(super) fn accesses(counted: &ClusterWindow, shard: ShardId) -> Counted {
+fn accesses(counted: &ClusterWindow, shard: ShardId) -> Counted {
     let mut accesses = Counted::default();
     let origins = counted.shards.get(&shard).map(|seen| &seen.origins);
     for (origin, used) in origins.into_iter().flatten() {

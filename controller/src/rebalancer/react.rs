@@ -9,7 +9,6 @@ use std::time::Duration;
 use client::Traffic;
 use client::proto::RegionBytes;
 use futures_util::future::join_all;
-use godwit_control::profiler::ClusterWindow;
 use godwit_control::proto::{AccessTotal, AccessTotalsReply, AccessTotalsRequest};
 use godwit_control::sync::lock_unpoisoned as lock;
 use placement::planner::leases::Served;
@@ -21,8 +20,8 @@ use placement::{
 };
 use prost::Message;
 
+use super::Rebalancer;
 use super::error::BalanceError;
-use super::{Rebalancer, gains};
 use crate::collections::Deserted;
 use crate::config::{PolicyName, follows_windows};
 use crate::models::forecast;
@@ -157,7 +156,7 @@ struct Poll {
 }
 
 impl Rebalancer {
-    /// Reacts by the clock, unless windows are driven from outside. Read leases and the account come from the same polls.
+    /// Reacts to the accesses of each poll. Read leases and the account come from the same polls.
     pub(crate) async fn react(self) {
         let (config, profiler) = (&self.term.config().balancer, &self.term.config().profiler);
         let interval_ms = REACTION_INTERVAL_MS.min(profiler.real_window_ms() / ROUNDS_PER_WINDOW_MIN);
@@ -192,13 +191,10 @@ impl Rebalancer {
                 if !spans_ms.is_empty() {
                     this.account(&served, traffic, span, observed.span_ms);
                 }
-                let mut proposals = Vec::new();
-                if !this.term.config().balancer.external_windows {
-                    this.observer.measure_traffic(&observed, &spans_ms, span_ms);
-                    this.partitioner.split_hot(samples);
-                    // An unusable file of distances has its own alarm.
-                    proposals = this.react_and_relieve(&observed).unwrap_or_default();
-                }
+                this.observer.measure_traffic(&observed, &spans_ms, span_ms);
+                this.partitioner.split_hot(samples);
+                // An unusable file of distances has its own alarm.
+                let proposals = this.react_and_relieve(&observed).unwrap_or_default();
                 let mut planner = lock(&this.memory);
                 let obstacles = quorum::take_obstacles(&this.term.state(), &mut planner);
                 (proposals, obstacles, served)
@@ -299,23 +295,6 @@ impl Rebalancer {
         true
     }
 
-    /// Windows that are driven from outside have no time within them, so the rule sees each as a whole.
-    pub(super) fn react_to_window(
-        &self,
-        counted: &ClusterWindow,
-        next: WindowId,
-    ) -> Result<Vec<Proposal>, BalanceError> {
-        let shards = counted.shards.keys();
-        let observed = Observed {
-            now_ms: self.term.window_length().start_ms(next),
-            span_ms: self.term.window_length().as_ms(),
-            shards: shards
-                .map(|shard| (*shard, gains::accesses(counted, *shard)))
-                .collect(),
-        };
-        self.reactions(&self.copy_placement(), &observed)
-    }
-
     fn reactions(&self, copy: &PlacementCopy, observed: &Observed) -> Result<Vec<Proposal>, BalanceError> {
         let Some(origin) = self.reacting_origin() else {
             lock(&self.memory).forget_evidence();
@@ -341,12 +320,7 @@ impl Rebalancer {
             // The slow average is for operators who want no quick moves.
             return (policy != PolicyName::EwmaHysteresis).then_some(Origin::Balance);
         }
-        (policy == PolicyName::BurnModel && self.reacts_by_default()).then_some(Origin::Model)
-    }
-
-    pub(super) fn reacts_by_default(&self) -> bool {
-        let config = &self.term.config().balancer;
-        config.enabled && !config.external_windows
+        (policy == PolicyName::BurnModel).then_some(Origin::Model)
     }
 
     async fn poll_accesses(&self, memory: &mut PollMemory) -> Poll {

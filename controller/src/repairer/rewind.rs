@@ -24,10 +24,7 @@ impl Repairer {
     /// The last act of this term of control: its clock and its samples are useless afterwards.
     pub(crate) async fn rewind(&self) {
         let (config, now_ms) = (self.term.config(), self.term.env().clock.now_ms());
-        let window = match config.balancer.external_windows {
-            true => self.term.state().window(),
-            false => WindowId(now_ms / config.profiler.real_window_ms()),
-        };
+        let window = WindowId(now_ms / config.profiler.real_window_ms());
         if let Some(Response::Accepted(_)) = self.term.write(&Command::RewindClock { window, now_ms }).await {
             let by_s = self.term.now_ms().saturating_sub(now_ms) / 1_000;
             tracing::warn!(by_s, "set the cluster's time back: a host's clock had been ahead");

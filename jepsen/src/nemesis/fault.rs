@@ -119,6 +119,12 @@ pub(super) fn expand(name: &str) -> anyhow::Result<Vec<String>> {
     Ok(found)
 }
 
+/// Whether the names, which may be those of classes, stand for this fault among others.
+pub(crate) fn includes(names: &[String], fault: &str) -> bool {
+    let mut faults = names.iter().flat_map(|name| expand(name).unwrap_or_default());
+    faults.any(|name| name == fault)
+}
+
 /// Refuses a name that stands for no fault, before there is a cluster.
 ///
 /// # Errors

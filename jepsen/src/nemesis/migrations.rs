@@ -1,4 +1,4 @@
-//! Takes down the steps of all migrations while a run goes on.
+//! Takes down the steps of all migrations while a run goes on, and counts those of the fault `auto-move`.
 //!
 //! Looks are some hundred milliseconds apart, so a state that lasted less is not seen; the last one always is.
 
@@ -11,6 +11,8 @@ use serde::de::IntoDeserializer;
 use serde::de::value::{Error, StrDeserializer};
 use tokio_util::sync::CancellationToken;
 
+use super::field::Field;
+use crate::auto_move;
 use crate::events::{Happening, MigrationState};
 use crate::process::Cluster;
 use crate::record::Recorder;
@@ -23,31 +25,40 @@ const LISTED_MAX: u32 = 200;
 pub(super) struct Seen(BTreeMap<u64, MigrationState>);
 
 /// Looks until stopped, and once more then.
-pub(super) async fn watch(cluster: &Cluster, recorder: &Recorder, stop: &CancellationToken) {
+pub(super) async fn watch(field: &Field<'_>, recorder: &Recorder, stop: &CancellationToken) {
     let mut seen = Seen::default();
-    while !stop.is_cancelled() {
-        seen.look(cluster, recorder).await;
+    // These were done before the faults.
+    seen.look(field.cluster, recorder).await;
+    let mut is_last = false;
+    while !is_last {
+        is_last = stop.is_cancelled();
         tokio::time::sleep(LOOK_PAUSE).await;
+        for done in seen.look(field.cluster, recorder).await {
+            if auto_move::is_one(&done.origin, &done.kind) {
+                field.count(auto_move::NAME);
+            }
+        }
     }
-    seen.look(cluster, recorder).await;
 }
 
 impl Seen {
-    async fn look(&mut self, cluster: &Cluster, recorder: &Recorder) {
+    /// Returns the migrations that are newly done.
+    async fn look(&mut self, cluster: &Cluster, recorder: &Recorder) -> Vec<MigrationStatus> {
         let request = MigrationsRequest {
             include_ended: true,
             limit: LISTED_MAX,
         };
-        let Ok(admin) = cluster.admin() else { return };
-        let Ok(reply) = admin.migrations(request).await else {
-            return;
-        };
+        let mut done = Vec::new();
+        let Ok(admin) = cluster.admin() else { return done };
+        let migrations = admin.migrations(request).await.unwrap_or_default().migrations;
         // The newest come first.
-        for migration in reply.migrations.iter().rev() {
-            if let Some(step) = self.step(migration) {
+        for migration in migrations.into_iter().rev() {
+            if let Some(step) = self.step(&migration) {
                 recorder.event(step);
+                done.extend((migration.state == "Done").then_some(migration));
             }
         }
+        done
     }
 
     /// The step that this shows, if it shows one. A host that is behind shows what was: the last state is final.

@@ -33,6 +33,7 @@ mod proof;
 mod shards;
 mod torment;
 
+pub(crate) use fault::includes;
 pub use fault::{available, check_names, names};
 pub use torment::torment;
 

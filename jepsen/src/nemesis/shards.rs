@@ -5,6 +5,7 @@ use futures_util::future::join_all;
 
 use super::fault::{Cure, Struck};
 use super::field::{Field, host_name};
+use crate::auto_move;
 use crate::generate::Chance;
 use crate::placement_change::PlacementChange;
 use crate::process::{Cluster, Layout};
@@ -21,7 +22,7 @@ pub(super) const NAMES: [&str; 10] = [
     PlacementChange::Standby.name(),
     PlacementChange::Shift.name(),
     PlacementChange::Rules.name(),
-    PlacementChange::AutoMove.name(),
+    auto_move::NAME,
 ];
 
 /// Hosts that may join beyond those that the cluster was started with.
@@ -43,8 +44,8 @@ pub(super) fn unavailable(cluster: &Cluster, name: &str) -> Option<String> {
         "split" | "merge" if parts.has(Part::Keyspace) && !has_native_keys => {
             Some("a keyspace is never split or merged".to_owned())
         }
-        "auto-move" if parts.has(Part::Tenants) => {
-            Some("with tenants, the clock ends the windows".to_owned())
+        auto_move::NAME if !cluster.options().has_auto_moves && !parts.has(Part::Tenants) => {
+            Some("the hosts were started without the balancer".to_owned())
         }
         "join" if !cluster.network().has_place_for(hosts + 1) => {
             Some(format!("the network has no place for more than {hosts} hosts"))

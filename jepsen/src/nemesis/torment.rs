@@ -11,6 +11,7 @@ use super::Tally;
 use super::fault::{self, Class, Struck, class_of};
 use super::field::{Field, shuffled};
 use super::migrations;
+use crate::auto_move;
 use crate::generate::Chance;
 use crate::process::Cluster;
 use crate::record::Recorder;
@@ -46,6 +47,8 @@ pub async fn torment(
     let field = Field::new(cluster, recorder, seed);
     let (moving, others) = names
         .into_iter()
+        // The hosts make this one by themselves, and `migrations::watch` counts it.
+        .filter(|name| name != auto_move::NAME)
         .partition(|name| class_of(name) == Some(Class::Shards));
     let (moving, others) = (Turns::new(moving), Turns::new(others));
     let watched = CancellationToken::new();
@@ -62,7 +65,7 @@ pub async fn torment(
         watched.cancel();
         ended
     };
-    let (injected, ()) = tokio::join!(injecting, migrations::watch(cluster, recorder, &watched));
+    let (injected, ()) = tokio::join!(injecting, migrations::watch(&field, recorder, &watched));
     injected?;
     add_classes(field.tally(), asked)
 }

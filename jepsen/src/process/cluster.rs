@@ -14,6 +14,7 @@ use client::tls::TlsConnector;
 use client::{AdminClient, ClientConfig};
 use godwit_localcluster::{Certificates, free_address};
 use placement::Keyspace;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::host::{Host, Launch, Signal};
@@ -22,6 +23,7 @@ use super::network::{Network, NetworkKind};
 use super::options::ClusterOptions;
 use super::recovery::until;
 use super::shell;
+use crate::auto_move;
 use crate::native::FaultControl;
 use crate::swarm::Part;
 
@@ -32,6 +34,8 @@ const GRACE: Duration = Duration::from_secs(10);
 /// How long a host may take to replace its spoiled self.
 pub(crate) const REBUILD_LIMIT: Duration = Duration::from_secs(60);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// The real length of a window under `auto-move`. Shorter ones would leave no shard idle for other faults.
+const AUTO_MOVE_WINDOW: Duration = Duration::from_secs(5);
 /// Beside the data folder of a host.
 const CONTROL_FILE: &str = "faults";
 /// Every namespace is an address of its own; on loopback ports are drawn.
@@ -80,11 +84,25 @@ dead_after_ms = 8000
 fn host_config(options: &ClusterOptions) -> String {
     match options.parts.has(Part::Tenants) {
         true => format!("{HOST_CONFIG}{}", crate::tenants::settings()),
-        false => {
-            let moves_entities = options.parts.has(Part::EntityLearning);
-            format!("{HOST_CONFIG}enabled = {moves_entities}\nexternal_windows = true\n")
-        }
+        false => HOST_CONFIG.to_owned(),
     }
+}
+
+/// The flags that every host is given.
+fn host_flags(options: &ClusterOptions) -> Vec<String> {
+    let parts = &options.parts;
+    let mut settings = Vec::from_iter(parts.settings().map(|(name, value)| (name, Value::from(value))));
+    if !parts.has(Part::Tenants) {
+        settings.extend(auto_move::settings(
+            parts,
+            options.has_auto_moves.then_some(AUTO_MOVE_WINDOW),
+        ));
+    }
+    let flag = |(name, value)| match value {
+        Value::String(text) => format!("--set={name}={text}"),
+        value => format!("--set={name}={value}"),
+    };
+    settings.into_iter().map(flag).collect()
 }
 
 /// Host processes, their disks and the network between them.
@@ -144,11 +162,7 @@ impl Cluster {
                 .previous
                 .clone()
                 .filter(|_| options.parts.has(Part::PreviousRelease)),
-            flags: options
-                .parts
-                .settings()
-                .map(|(name, value)| format!("--set={name}={value}"))
-                .collect(),
+            flags: host_flags(&options),
             config,
             environment: options.environment.clone(),
             preload: options.preload.clone(),

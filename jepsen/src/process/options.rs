@@ -14,6 +14,8 @@ pub struct ClusterOptions {
     pub shards: u32,
     /// They decide on settings, TLS, the keyspace and the replication factor.
     pub parts: Parts,
+    /// Whether the planner moves shards by itself, for the fault `auto-move`. With tenants it always does.
+    pub has_auto_moves: bool,
     /// The previous release's `godwit`, for the part that runs it.
     pub previous: Option<String>,
     /// The first keys of the 2nd, 3rd, ... shard; when there are any, they say how many shards there are.
@@ -44,6 +46,7 @@ impl ClusterOptions {
             hosts: 5,
             shards: 8,
             parts: Parts::default(),
+            has_auto_moves: false,
             previous: None,
             split_at: Vec::new(),
             program,

@@ -48,6 +48,8 @@ pub(super) struct Chronicle {
     open: BTreeSet<MigrationId>,
     /// Migrations that ended as wanted.
     pub(super) done: BTreeMap<MigrationId, placement::MigrationKind>,
+    /// How many of them the planner has proposed.
+    pub(super) auto_moves: u64,
     /// Whether an automatic split, merge or move was proposed since this was last reset.
     pub(super) has_new_automatic: bool,
     /// Why a state was refused by its own check.
@@ -249,12 +251,9 @@ impl Chronicle {
     fn take_steps(&mut self, placement: &Placement, recorder: &Recorder) {
         for migration in placement.migrations().values() {
             let known = self.steps.get(&migration.id).copied();
-            self.has_new_automatic |= known.is_none()
-                && crate::tenants::change_of(
-                    &format!("{:?}", migration.kind).to_lowercase(),
-                    &migration.reasons.policy,
-                )
-                .is_some();
+            let kind = || format!("{:?}", migration.kind).to_lowercase();
+            self.has_new_automatic |=
+                known.is_none() && crate::tenants::change_of(&kind(), &migration.reasons.policy).is_some();
             for step in migration.steps.iter().filter(|step| Some(step.index) > known) {
                 let state = named::<_, MigrationState>(step.state);
                 self.steps.insert(migration.id, step.index);
@@ -264,6 +263,8 @@ impl Chronicle {
                 };
                 if state == MigrationState::Done {
                     self.done.insert(migration.id, migration.kind);
+                    self.auto_moves +=
+                        u64::from(crate::auto_move::is_one(migration.origin.as_str(), &kind()));
                 }
                 if self.told == Telling::History {
                     recorder.event(Happening::MigrationStep {

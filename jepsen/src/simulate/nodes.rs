@@ -508,12 +508,12 @@ impl Operator {
 
     /// Changes placement beside the other requests, for as long as faults go on.
     async fn change_placement(mut self, plan: Plan, line: Line) {
-        use PlacementChange::{AutoMove, Rules, Shift, Standby};
-        const MIX: [PlacementChange; 8] = [Shift, Shift, Shift, Shift, Standby, Rules, AutoMove, AutoMove];
+        use PlacementChange::{Rules, Shift, Standby};
+        const MIX: [PlacementChange; 6] = [Shift, Shift, Shift, Shift, Standby, Rules];
+        // Turns without a change leave shards idle for the planner's own moves.
+        const IDLE_TURNS: usize = 2;
         while line.now() == Stage::Faults {
-            let change = MIX[pick(&mut self.chance, MIX.len())];
-            // With tenants, the clock ends the windows.
-            if !(plan.parts.has(Part::Tenants) && change == AutoMove)
+            if let Some(change) = MIX.get(pick(&mut self.chance, MIX.len() + IDLE_TURNS))
                 && let Some(shards) = self.shards().await
                 && let Some(made) = change
                     .request(&self.admin, &shards, &self.hosts, &mut self.chance)
@@ -617,6 +617,10 @@ impl Operator {
             tokio::time::sleep(PAUSE).await;
         }
         line.told().homes_at = Some(now());
+        // Tenants stop it themselves.
+        if plan.faults.contains(&FaultClass::Placement) && !plan.parts.has(Part::Tenants) {
+            tenants::stop_balancer(&self.admin).await;
+        }
         while lift_prefix_rules(&self.admin).await.is_err()
             || plan.parts.has(Part::Tenants) && line.told().automatic.is_empty()
         {

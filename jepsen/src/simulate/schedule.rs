@@ -402,6 +402,9 @@ impl Course<'_> {
         if let breaks @ 1.. = self.world.broken_copies.count.load(Ordering::Relaxed) {
             faults.insert(super::broken_copies::NAME.to_owned(), breaks);
         }
+        if plan.faults.contains(&FaultClass::Placement) && self.chronicle.auto_moves > 0 {
+            faults.insert(crate::auto_move::NAME.to_owned(), self.chronicle.auto_moves);
+        }
         for (kind, count) in &told.asked {
             faults.insert(kind.clone(), *count);
         }

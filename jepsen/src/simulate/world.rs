@@ -29,6 +29,9 @@ use crate::swarm::{Part, Parts};
 /// Longer than any schedule: the driver decides when it is over.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
 
+/// The real length of a window under the fault class `placement`.
+const AUTO_MOVE_WINDOW: Duration = Duration::from_secs(1);
+
 /// A host's limit, where memory runs short. It uses none of it otherwise.
 pub(super) const MEMORY_BYTES: u64 = 256 << 20;
 /// How far a clock jumps.
@@ -332,15 +335,20 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
     if plan.parts.has(Part::Health) && Parts::draws(plan.seed, "scrubs", 300) {
         config.scrub.interval_s = 5;
     }
-    // The mover needs it. With external windows, no shard is balanced.
-    config.balancer.enabled = plan.parts.has(Part::EntityLearning);
-    config.balancer.external_windows = true;
     config.balancer.dwell_windows = 0;
     config.balancer.replica_dwell_windows = 0;
     config.balancer.dead_after_ms = 6_000;
     let mut settings = serde_json::to_value(config).expect("settings are plain data");
-    for (name, value) in plan.parts.settings() {
-        *name.split('.').fold(&mut settings, |table, key| &mut table[key]) = value.into();
+    let mut changes = Vec::from_iter(plan.parts.settings().map(|(name, value)| (name, value.into())));
+    if !plan.parts.has(Part::Tenants) {
+        let window = plan
+            .faults
+            .contains(&FaultClass::Placement)
+            .then_some(AUTO_MOVE_WINDOW);
+        changes.extend(crate::auto_move::settings(&plan.parts, window));
+    }
+    for (name, value) in changes {
+        *name.split('.').fold(&mut settings, |table, key| &mut table[key]) = value;
     }
     let mut config = serde_json::from_value(settings).expect("parts name settings that exist");
     // Last, since it turns training off, which would start a process.

@@ -80,6 +80,16 @@ fn schedules_with_automatic_splits_merges_and_moves_hold() {
 }
 
 #[test]
+fn the_planner_moves_shards_beside_other_changes_of_placement() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/schedules/votes-shift.json");
+    let summary = all_hold(&Campaign {
+        flags: vec![format!("--script={script}")],
+        ..schedules(vec![1])
+    });
+    assert!(summary.faults.contains_key("auto-move"), "{summary}");
+}
+
+#[test]
 #[ignore = "long"]
 fn schedules_with_a_repeatedly_wiped_machine_hold() {
     let summary = all_hold(&Campaign {

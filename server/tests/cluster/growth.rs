@@ -1,52 +1,35 @@
 //! A host that joins gets its share without waiting for a window to end.
 
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use client::AdminError;
-use client::proto::CloseWindowRequest;
-
-use super::harness::{Cluster, PATIENCE, eventually};
+use super::harness::{Cluster, eventually};
 
 /// A day, which no wait here outlasts.
-const WINDOW_S: u64 = 86_400;
+const WINDOW_MS: u64 = 86_400_000;
 
-/// Ends the two windows before the open one, since a small cluster is not balanced before it has seen two.
-async fn end_earlier_windows(cluster: &Cluster) {
-    let admin = cluster
-        .client()
-        .await
-        .with_deadline(PATIENCE)
-        .admin_client()
-        .unwrap();
-    eventually("the balancer has begun", || async {
-        let status = admin.status().await.map_err(|error| error.to_string())?;
-        let has_begun = status.balancer.as_ref().is_some_and(|it| !it.policy.is_empty());
-        has_begun.then_some(()).ok_or(format!("{status:?}"))
-    })
-    .await;
-    let open = UNIX_EPOCH.elapsed().unwrap().as_secs() / WINDOW_S;
-    for window in [open - 2, open - 1] {
-        eventually("a window ends", || async {
-            match admin
-                .close_window(CloseWindowRequest { window, settle_ms: 0 })
-                .await
-            {
-                // An earlier call has ended it.
-                Ok(_) | Err(AdminError::Refused { .. }) => Ok(()),
-                Err(error) => Err(error.to_string()),
-            }
-        })
-        .await;
-    }
+/// The settings for a history of three windows, since a small cluster is not balanced before it has seen two.
+fn settings_with_history(directory: &Path) -> [String; 3] {
+    let now_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let rows = [3, 2, 1].map(|ago| format!("{},user,key,here,get,1\n", now_ms - ago * WINDOW_MS));
+    let (history, zones) = (directory.join("history.csv"), directory.join("zones.csv"));
+    let header = "timestamp_ms,user_id,data_id,origin,op,size";
+    std::fs::write(&history, format!("{header}\n{}", rows.concat())).unwrap();
+    std::fs::write(&zones, "origin,zone,region,lat,lon\nhere,z1,test,0,0\n").unwrap();
+    [
+        format!("profiler.window_ms={WINDOW_MS}"),
+        format!("balancer.history={}", history.display()),
+        format!("balancer.history_zones={}", zones.display()),
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn balance_proposes_within_a_window_and_does_not_overshoot() {
-    let setting = format!("profiler.window_ms={WINDOW_S}000");
-    let mut cluster = Cluster::start_with(3, 8, &[&setting]).await;
-    end_earlier_windows(&cluster).await;
+    let directory = tempfile::tempdir().unwrap();
+    let settings = settings_with_history(directory.path());
+    let mut cluster = Cluster::start_with(3, 8, &settings.each_ref().map(String::as_str)).await;
     let new = cluster.add_host();
-    cluster.hosts[new].settings = vec![setting];
+    cluster.hosts[new].settings = settings.into();
     cluster.hosts[new].start("");
     let moves = async || {
         Vec::from_iter(

@@ -10,14 +10,14 @@ use client::{
     proto::{
         CancelReply, CancelRequest, ChangeAdmissionReply, ChangeAdmissionRequest, ChangeLimitsReply,
         ChangeLimitsRequest, ChangeModelReply, ChangeModelRequest, ChangeWindowsReply, ChangeWindowsRequest,
-        CloseWindowReply, CloseWindowRequest, DepartureReply, DepartureRequest, DryRunReply, DryRunRequest,
-        ExplainReply, ExplainRequest, HistoryReply, HistoryRequest, HostStatus, HostsReply, HostsRequest,
-        InitReply, InitRequest, JoinReply, JoinRequest, LimitsReply, LimitsRequest, LoadReply, LoadRequest,
-        MergeShardRequest, MigrationReply, MigrationsReply, MigrationsRequest, ModelsReply, ModelsRequest,
-        MoveHomeRequest, MoveReplicaRequest, RecoverShardReply, RecoverShardRequest, ReplicaStatesReply,
-        ReplicaStatesRequest, RestoreTrustReply, RestoreTrustRequest, ScrubReply, ScrubRequest,
-        SetBalancerReply, SetBalancerRequest, ShardsReply, ShardsRequest, SplitShardRequest, StatusReply,
-        StatusRequest, TrustReply, TrustRequest, UsageReply, UsageRequest, WindowsReply, WindowsRequest,
+        DepartureReply, DepartureRequest, DryRunReply, DryRunRequest, ExplainReply, ExplainRequest,
+        HistoryReply, HistoryRequest, HostStatus, HostsReply, HostsRequest, InitReply, InitRequest,
+        JoinReply, JoinRequest, LimitsReply, LimitsRequest, LoadReply, LoadRequest, MergeShardRequest,
+        MigrationReply, MigrationsReply, MigrationsRequest, ModelsReply, ModelsRequest, MoveHomeRequest,
+        MoveReplicaRequest, RecoverShardReply, RecoverShardRequest, ReplicaStatesReply, ReplicaStatesRequest,
+        RestoreTrustReply, RestoreTrustRequest, ScrubReply, ScrubRequest, SetBalancerReply,
+        SetBalancerRequest, ShardsReply, ShardsRequest, SplitShardRequest, StatusReply, StatusRequest,
+        TrustReply, TrustRequest, UsageReply, UsageRequest, WindowsReply, WindowsRequest,
         admin_server::{Admin, AdminServer},
     },
 };
@@ -221,16 +221,6 @@ impl Admin for Host {
     ) -> Result<Response<SetBalancerReply>, Status> {
         self.answer(SetBalancerReply::default()).await
     }
-    async fn close_window(
-        &self,
-        _: Request<CloseWindowRequest>,
-    ) -> Result<Response<CloseWindowReply>, Status> {
-        self.answer(CloseWindowReply {
-            accesses: 3,
-            ..CloseWindowReply::default()
-        })
-        .await
-    }
     async fn change_admission(
         &self,
         _: Request<ChangeAdmissionRequest>,
@@ -339,20 +329,6 @@ async fn a_host_is_drained_and_followed_and_a_shard_recovered() {
     let (host, _) = start(Manner::Answers).await;
     let departure = admin(&[&host]).departure(DepartureRequest { host_id: 4 }).await;
     assert_eq!(departure.unwrap().host.unwrap().host_id, 4);
-}
-
-#[tokio::test]
-async fn closing_a_window_may_take_the_time_to_settle() {
-    let (host, calls) = start(Manner::Answers).await;
-    let mut config = ClientConfig::new([host]);
-    config.deadline = std::time::Duration::ZERO;
-    let admin = AdminClient::new(config).unwrap();
-    let request = CloseWindowRequest {
-        window: 1,
-        settle_ms: 60_000,
-    };
-    assert_eq!(admin.close_window(request).await.unwrap().accesses, 3);
-    assert_eq!(calls.load(SeqCst), 1);
 }
 
 #[tokio::test]

@@ -331,6 +331,14 @@ mod tests {
     }
 
     #[test]
+    fn external_windows_are_refused_in_favour_of_a_fast_clock() {
+        let external = |text| load(None, [], &[flag("balancer.external_windows", text)]);
+        external("false").unwrap();
+        let error = external("true").unwrap_err().to_string();
+        assert!(error.contains("set profiler.clock_speed"), "{error}");
+    }
+
+    #[test]
     fn each_layer_overrides_the_one_before() {
         let file = file(
             "zone = \"file\"\nregion = \"file\"\nlisten = \"127.0.0.1:1\"\n[raft]\nheartbeat_ms = 100\n",

@@ -372,6 +372,11 @@ impl HostConfig {
         require(checks, "profiler.clock_speed", fits, || {
             format!("must be a divisor of profiler.window_ms from 1 to {speed_max}, not {speed}")
         });
+        let by_clock = !self.balancer.external_windows;
+        require(checks, "balancer.external_windows", by_clock, || {
+            "must be false: the clock ends every window; to replay faster, set profiler.clock_speed"
+                .to_owned()
+        });
         let kept = profiler.access_log_bytes_max;
         within(
             checks,

@@ -78,7 +78,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.v1.PlacementAdmin", Need::Role(Admin), &["RecoverPlacement"]),
     ("godwit.v1.Admin", Need::Role(Operator), &[
         "Scrub", "MoveReplica", "MoveHome", "SplitShard", "MergeShard", "ChangeAdmission", "ChangeLimits",
-        "ChangeWindows", "ChangeModel", "RestoreTrust", "Cancel", "SetBalancer", "CloseWindow",
+        "ChangeWindows", "ChangeModel", "RestoreTrust", "Cancel", "SetBalancer",
     ]),
     ("godwit.v1.Admin", Need::Role(Viewer), &[
         "Status", "Hosts", "Shards", "ReplicaStates", "Usage", "Load", "Migrations", "History", "Departure",

@@ -52,10 +52,10 @@ impl Host {
         Region(self.config().region.clone())
     }
 
-    /// Whether this host keeps windows. Those that are driven from outside are no history.
+    /// Whether this host keeps windows.
     pub(crate) fn keeps_windows(&self) -> bool {
         let config = &self.config().balancer;
-        config.enabled && !config.external_windows && config.archive_bytes_max > 0
+        config.enabled && config.archive_bytes_max > 0
     }
 
     /// Drops the names that would reach a disk with the open window.

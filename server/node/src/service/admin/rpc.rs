@@ -12,15 +12,14 @@ use client::proto::admin_server::{Admin, AdminServer};
 use client::proto::{
     CancelReply, CancelRequest, ChangeAdmissionReply, ChangeAdmissionRequest, ChangeLimitsReply,
     ChangeLimitsRequest, ChangeModelReply, ChangeModelRequest, ChangeWindowsReply, ChangeWindowsRequest,
-    CloseWindowReply, CloseWindowRequest, DepartureReply, DepartureRequest, DryRunReply, DryRunRequest,
-    ExplainReply, ExplainRequest, HistoryEvent, HistoryReply, HistoryRequest, HostAffinity, HostsReply,
-    HostsRequest, InitReply, InitRequest, JoinReply, JoinRequest, LimitsReply, LimitsRequest, LoadReply,
-    LoadRequest, MergeShardRequest, MigrationReply, MigrationStatus, MigrationsReply, MigrationsRequest,
-    ModelsReply, ModelsRequest, MoveHomeRequest, MoveReplicaRequest, RecoverShardReply, RecoverShardRequest,
-    Replica, ReplicaStatesReply, ReplicaStatesRequest, RestoreTrustReply, RestoreTrustRequest, ScrubReply,
-    ScrubRequest, SetBalancerReply, SetBalancerRequest, ShardStatus, ShardsReply, ShardsRequest,
-    SplitShardRequest, StatusReply, StatusRequest, Total, TrustReply, TrustRequest, UsageReply, UsageRequest,
-    WindowsReply, WindowsRequest,
+    DepartureReply, DepartureRequest, DryRunReply, DryRunRequest, ExplainReply, ExplainRequest, HistoryEvent,
+    HistoryReply, HistoryRequest, HostAffinity, HostsReply, HostsRequest, InitReply, InitRequest, JoinReply,
+    JoinRequest, LimitsReply, LimitsRequest, LoadReply, LoadRequest, MergeShardRequest, MigrationReply,
+    MigrationStatus, MigrationsReply, MigrationsRequest, ModelsReply, ModelsRequest, MoveHomeRequest,
+    MoveReplicaRequest, RecoverShardReply, RecoverShardRequest, Replica, ReplicaStatesReply,
+    ReplicaStatesRequest, RestoreTrustReply, RestoreTrustRequest, ScrubReply, ScrubRequest, SetBalancerReply,
+    SetBalancerRequest, ShardStatus, ShardsReply, ShardsRequest, SplitShardRequest, StatusReply,
+    StatusRequest, Total, TrustReply, TrustRequest, UsageReply, UsageRequest, WindowsReply, WindowsRequest,
 };
 use controller::config::UnknownPolicy;
 use controller::{BalanceError, MERGE_PROPOSAL_LIFE_MS, middle_key};
@@ -825,20 +824,6 @@ impl Admin for AdminService {
         Ok(Response::new(SetBalancerReply {
             outcome: Some(outcome),
         }))
-    }
-
-    async fn close_window(
-        &self,
-        request: Request<CloseWindowRequest>,
-    ) -> Result<Response<CloseWindowReply>, Status> {
-        let controller = controller_or_forward!(self, request, close_window);
-        let request = request.into_inner();
-        let settle = Duration::from_millis(u64::from(request.settle_ms));
-        let closed = controller
-            .close_window(WindowId(request.window), settle)
-            .await
-            .map_err(balance_status)?;
-        Ok(Response::new(closed))
     }
 }
 
