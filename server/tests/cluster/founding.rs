@@ -38,6 +38,7 @@ async fn shards_wait_for_the_hosts_of_the_list() {
     let printed = sh.run("until g init; do sleep 0.1; done");
     assert!(printed.contains("to be created once"), "{printed}");
     sh.expect(1, "no shards yet", "g kv put k v --deadline-ms 1000");
+    sh.expect(1, "no shards yet", "g admin health");
     sh.expect(1, "", "g keyspace create early");
     cluster.hosts[2].start("");
     sh.run("retry g kv put k v");

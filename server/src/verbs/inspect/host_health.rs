@@ -13,7 +13,7 @@ use crate::output::notice;
 use crate::verbs::admin::Operator;
 use crate::verbs::listing::Report;
 use crate::verbs::text::{self, escaped, numbers, words};
-use crate::verbs::{Exit, documents, probe};
+use crate::verbs::{Exit, VerbError, documents, probe};
 
 #[derive(Default, Serialize)]
 struct Health {
@@ -33,7 +33,12 @@ impl Operator<'_> {
         let is_complete = members.iter().all(|(id, _)| id.is_some());
         let hosts = join_all(members.into_iter().map(|(id, address)| self.probe(id, address))).await;
         let alarms = Alarms::merge(hosts.iter().map(|host| &host.usage));
-        let healthy = is_complete && alarms.listed.is_empty() && hosts.iter().all(|host| host.healthy);
+        let lacks_shards = is_complete && probe::lacks_shards(self.connect).await;
+        if lacks_shards {
+            notice(VerbError::NoShardsYet);
+        }
+        let healthy =
+            is_complete && !lacks_shards && alarms.listed.is_empty() && hosts.iter().all(|host| host.healthy);
         let columns = [
             numbers("host"),
             words("address"),
