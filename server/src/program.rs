@@ -13,7 +13,7 @@ use crate::cli::{
     with_units,
 };
 use crate::output::{Stdout, ignore_closed_pipe, notice};
-use crate::verbs::{self, Exit, VerbError, security, supervise};
+use crate::verbs::{self, Exit, VerbError, keeper, security, supervise};
 
 /// What the shell hears when the arguments make no sense (`EX_USAGE` of sysexits.h): 2 means that a key is absent.
 const USAGE: u8 = 64;
@@ -30,10 +30,12 @@ pub fn main_with_version(version: &'static str, arguments: impl IntoIterator<Ite
 
 /// Not generic, so that the subcommands are compiled here and not in each binary.
 fn run_to_exit(version: &'static str, arguments: Vec<OsString>) -> ExitCode {
-    if let [_, first, parent, program, rest @ ..] = arguments.as_slice()
-        && first == supervise::EXEC
-    {
-        return supervise::exec(parent, program, rest).into();
+    match arguments.as_slice() {
+        [_, first, parent, line @ ..] if first == keeper::KEEP => return keeper::run(parent, line).into(),
+        [_, first, parent, program, rest @ ..] if first == supervise::EXEC => {
+            return supervise::exec(parent, program, rest).into();
+        }
+        _ => {}
     }
     let outcome = match runtime() {
         Ok(runtime) => {

@@ -11,8 +11,9 @@ use client::{Client, LockError, LockGuard};
 use rustix::process::Signal;
 use tokio::time::timeout;
 
+use super::keeper::Keeper;
 use super::kv::{unread, unwritten};
-use super::supervise::{SUSPENDING, Signals, Supervised, signal_code};
+use super::supervise::{SUSPENDING, Signals, signal_code};
 use super::text::{abridged, escaped};
 use super::{VerbError, connect};
 use crate::cli::{ConnectArgs, LockArgs};
@@ -126,14 +127,14 @@ impl Lock {
             ("GODWIT_LOCK_KEY", self.args.name.clone().into()),
             ("GODWIT_LOCK_REVISION", held.token().to_string().into()),
         ];
-        signals.listen_for_suspension().map_err(VerbError::Process)?;
-        let command = Supervised::start(&self.args.command, environment).map_err(VerbError::Process)?;
+        signals.listen_for(&SUSPENDING).map_err(VerbError::Process)?;
+        let command = Keeper::start(&self.args.command, environment).map_err(VerbError::Process)?;
         self.supervise(command, held, signals).await
     }
 
     async fn supervise(
         &self,
-        mut command: Supervised,
+        mut command: Keeper,
         held: &LockGuard,
         signals: &mut Signals,
     ) -> Result<u8, VerbError> {

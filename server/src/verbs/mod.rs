@@ -40,6 +40,7 @@ mod init;
 mod input;
 mod inspect;
 mod keep_alive;
+pub(crate) mod keeper;
 mod keyspace;
 mod kv;
 mod lease;

@@ -1,12 +1,14 @@
 //! The command of `godwit lock`, which must not outlive the lock.
 //!
 //! Every signal that would end this process and can be caught goes to the command instead. For the others, the command
-//! starts through [`exec`], which asks the kernel to kill it when this process dies.
+//! starts through [`exec`], which asks the kernel to kill it when this process dies. The process that does
+//! all this is the [keeper](super::keeper).
 
 use std::ffi::OsString;
 use std::future::poll_fn;
 use std::io::{self, IsTerminal};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::ExitStatus;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -71,9 +73,9 @@ impl Signals {
             .map(Self)
     }
 
-    /// Also catches [`SUSPENDING`].
-    pub(super) fn listen_for_suspension(&mut self) -> io::Result<()> {
-        for it in SUSPENDING {
+    /// Also catches these.
+    pub(super) fn listen_for(&mut self, signals: &[Signal]) -> io::Result<()> {
+        for &it in signals {
             self.0.push((it, signal(SignalKind::from_raw(it.as_raw()))?));
         }
         Ok(())
@@ -107,29 +109,16 @@ pub(super) struct Supervised {
 
 impl Supervised {
     /// Call it on the main thread: the command is killed when the thread that started it ends.
-    pub(super) fn start(line: &[OsString], environment: [(&str, OsString); 2]) -> io::Result<Self> {
-        let own = godwit_node::process::own_command()?;
-        // The file may have been replaced while this process waited for the lock.
-        let mut command = match std::fs::exists("/proc/self/exe") {
-            Ok(true) => Command::new("/proc/self/exe"),
-            _ => Command::new(&own[0]),
-        };
-        command
-            .args(&own[1..])
-            .arg(EXEC)
-            .arg(std::process::id().to_string());
-        command.args(line).envs(environment);
+    pub(super) fn start(line: &[OsString]) -> io::Result<Self> {
+        let mut command = own_program(EXEC, line)?;
         let is_group = !io::stdin().is_terminal();
         if is_group {
             command.process_group(0);
         }
-        // Orphans stay this process's descendants, so that it can signal them and wait for them.
-        #[cfg(target_os = "linux")]
-        let _ = process::set_child_subreaper(Some(process::getpid()));
+        adopt_orphans();
         let child = command.spawn()?;
-        let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         Ok(Self {
-            pid: pid.ok_or(io::ErrorKind::NotFound)?,
+            pid: pid_of(&child).ok_or(io::ErrorKind::NotFound)?,
             child,
             is_group,
             was_signaled: false,
@@ -175,14 +164,7 @@ impl Supervised {
             }
             sleep(GROUP_POLL).await;
         }
-        let code = status.code().and_then(|code| u8::try_from(code).ok());
-        Ok(code.or(status.signal().map(signal_code)).unwrap_or(1))
-    }
-
-    /// Stops the command, then this process, and returns when this process is continued.
-    pub(super) fn suspend(&mut self) {
-        self.send(Signal::STOP);
-        let _ = process::kill_process(process::getpid(), Signal::STOP);
+        Ok(exit_code(status))
     }
 
     fn reap_orphans(&self) {
@@ -199,18 +181,55 @@ impl Supervised {
             || self.is_group && process::test_kill_process_group(self.pid).is_ok()
     }
 
-    /// Sends SIGTERM, and SIGKILL to what is left after `grace`.
-    pub(super) async fn stop(mut self, grace: Duration) -> io::Result<()> {
-        self.send(Signal::TERM);
-        let mut has_ended = timeout(grace, self.wait()).await.is_ok();
+    /// Sends SIGKILL to the command and all its descendants, and returns its exit code.
+    pub(super) async fn kill(mut self) -> io::Result<u8> {
+        let mut has_ended = false;
         // A process that forks meanwhile escapes one round.
         let deadline = Instant::now() + KILL_TIMEOUT;
         while !has_ended && Instant::now() < deadline {
             self.send(Signal::KILL);
             has_ended = timeout(GROUP_POLL, self.wait()).await.is_ok();
         }
-        self.child.wait().await.map(drop)
+        self.child.wait().await.map(exit_code)
     }
+}
+
+/// This program, with `role` as its first argument, followed by this process's id and the command.
+pub(super) fn own_program(role: &str, line: &[OsString]) -> io::Result<Command> {
+    let own = godwit_node::process::own_command()?;
+    // The file may have been replaced while this process waited for the lock.
+    let mut command = match std::fs::exists("/proc/self/exe") {
+        Ok(true) => Command::new("/proc/self/exe"),
+        _ => Command::new(&own[0]),
+    };
+    command.args(&own[1..]).arg(role);
+    command.arg(std::process::id().to_string()).args(line);
+    Ok(command)
+}
+
+/// Keeps orphans this process's descendants, so that it can signal them and wait for them.
+pub(super) fn adopt_orphans() {
+    #[cfg(target_os = "linux")]
+    let _ = process::set_child_subreaper(Some(process::getpid()));
+}
+
+/// Kills all descendants of a process that has no child left to wait for.
+pub(super) async fn kill_orphans() {
+    let deadline = Instant::now() + KILL_TIMEOUT;
+    while let orphans @ [_, ..] = &descendants_of(process::getpid())[..]
+        && Instant::now() < deadline
+    {
+        for orphan in orphans {
+            let _ = process::kill_process(*orphan, Signal::KILL);
+        }
+        sleep(GROUP_POLL).await;
+        while let Ok(Some(_)) = process::wait(WaitOptions::NOHANG) {}
+    }
+}
+
+/// `None` once the child has been waited for.
+pub(super) fn pid_of(child: &Child) -> Option<Pid> {
+    Pid::from_raw(child.id()?.cast_signed())
 }
 
 fn children_of(parent: Pid) -> Vec<Pid> {
@@ -238,14 +257,7 @@ fn descendants_of(ancestor: Pid) -> Vec<Pid> {
 ///
 /// Setting the parent-death signal between `fork` and `exec` would need `unsafe`.
 pub(crate) fn exec(parent: &OsString, program: &OsString, arguments: &[OsString]) -> u8 {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = process::set_parent_process_death_signal(Some(Signal::KILL)) {
-        notice(format!(
-            "{} would survive a kill of godwit: {error}",
-            program.display()
-        ));
-    }
-    if parent.to_str() != Some(&std::os::unix::process::parent_id().to_string()) {
+    if !tie_to_parent(parent, Signal::KILL) {
         return signal_code(Signal::KILL.as_raw());
     }
     let error = std::process::Command::new(program).args(arguments).exec();
@@ -254,6 +266,21 @@ pub(crate) fn exec(parent: &OsString, program: &OsString, arguments: &[OsString]
         io::ErrorKind::NotFound => 127,
         _ => 126,
     }
+}
+
+/// Asks the kernel for `signal` when the parent dies. False if that has already happened.
+pub(super) fn tie_to_parent(parent: &OsString, signal: Signal) -> bool {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = process::set_parent_process_death_signal(Some(signal)) {
+        notice(format!("the command would survive a kill of godwit: {error}"));
+    }
+    parent.to_str() == Some(&std::os::unix::process::parent_id().to_string())
+}
+
+/// The code that a shell would report.
+pub(super) fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    code.or(status.signal().map(signal_code)).unwrap_or(1)
 }
 
 /// The shell's exit code for a process that a signal ended.

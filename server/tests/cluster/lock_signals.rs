@@ -61,6 +61,25 @@ async fn the_command_stops_and_dies_with_godwit() {
 }
 
 #[tokio::test]
+async fn all_descendants_die_with_godwit_its_process_group_or_its_keeper() {
+    let (_cluster, sh) = one_host().await;
+    let script = r#"
+    round=0
+    for victim in '$wrapper' '-$wrapper' '$(cat parent.pid)'; do
+        for command in 'sh service; true' '(setsid sh service &); exec sleep 600'; do
+            # The lock of a killed holder lasts until its lease ends.
+            rm -f service.pid
+            "$G" lock l$((round += 1)) --ttl-ms 60000 -- sh -c "echo \$PPID >parent.pid; $command" &
+            wrapper=$!
+            retry test -s service.pid
+            eval "kill -KILL -- $victim"
+            retry is_in $(cat service.pid) Z
+        done
+    done"#;
+    sh.run(&format!("{SERVICE}{script}"));
+}
+
+#[tokio::test]
 async fn a_service_in_another_process_group_keeps_the_lock_until_it_ends() {
     let (_cluster, sh) = one_host().await;
     // The second service is an orphan before any signal.
