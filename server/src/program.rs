@@ -9,8 +9,8 @@ use clap::{CommandFactory, FromArgMatches};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::{
-    AdminVerb, Cli, CollectionVerb, Command, HostNames, KvVerb, grouped_by_task, require_units, with_hint,
-    with_units,
+    AdminVerb, Cli, CollectionVerb, Command, HostNames, KeyspaceVerb, KvVerb, grouped_by_task, require_units,
+    with_hint, with_units,
 };
 use crate::output::{Stdout, ignore_closed_pipe, notice};
 use crate::verbs::{self, Exit, VerbError, keeper, security, supervise};
@@ -58,7 +58,13 @@ async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box
             });
         Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
     };
-    let cli = parse().map_err(|error| with_hint(error, arguments))?;
+    let mut cli = parse().map_err(|error| with_hint(error, arguments))?;
+    if let Command::Keyspace(keyspace) = &mut cli.command
+        && let KeyspaceVerb::Import(import) = &mut keyspace.verb
+        && let (Some(user), None) = (&mut import.user, &import.snapshot)
+    {
+        security::complete_etcd_user(user, &mut cli.credentials)?;
+    }
     security::use_credentials(&cli)?;
     let addresses: Vec<String> = names.ids().keys().cloned().collect();
     if addresses.is_empty() {

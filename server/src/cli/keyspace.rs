@@ -98,7 +98,7 @@ pub struct KeyspaceSettings {
 #[command(
     group = ArgGroup::new("source").required(true),
     after_help = "Keys keep their revisions, versions and leases; users and roles come along. Without --follow, \
-                  stop etcd's writers first: what they write during the import is not copied."
+                  stop etcd's writers first: the import fails if etcd keeps changing."
 )]
 pub struct KeyspaceImportArgs {
     /// The keyspace to create, or to replace if it has no keys
@@ -114,16 +114,20 @@ pub struct KeyspaceImportArgs {
     /// Keep up with the etcd until you type `finish` or send SIGUSR1
     #[arg(long, conflicts_with = "snapshot")]
     pub follow: bool,
+    /// Copy a busy etcd as it is at the start, without the later writes
+    #[arg(long, conflicts_with_all = ["snapshot", "follow"])]
+    pub allow_missed_writes: bool,
     /// A file from `etcdctl snapshot save` or from a backup, or the data directory of a stopped etcd
     #[arg(long, visible_alias = "data-dir", group = "source", value_name = "FILE")]
     pub snapshot: Option<PathBuf>,
     /// Continue this many revisions after etcd's snapshot, instead of far ahead; 0 if no client has seen a later one
     #[arg(long, conflicts_with = "from", value_name = "COUNT", value_parser = clap::value_parser!(i64).range(0..=1 << 50))]
     pub bump_revision: Option<i64>,
-    /// The etcd user to read as; it needs the role root
+    /// The etcd user to read as; it needs the role root [default password: --password-file if there is no
+    /// --login, ETCDCTL_PASSWORD, a prompt, or standard input]
     #[arg(
         long,
-        value_name = "NAME:PASSWORD",
+        value_name = "NAME[:PASSWORD]",
         env = "ETCDCTL_USER",
         hide_env_values = true
     )]

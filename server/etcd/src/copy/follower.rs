@@ -92,9 +92,11 @@ impl Follower {
         while self.revision < target {
             let mut watch = match kept {
                 Some(watch) => watch,
-                None => at_source(open_watch(etcd, self.revision + 1)).await?,
+                None => at_source(open_watch(etcd, changes_after(self.revision))).await?,
             };
-            self.replay(at_source(next_changes(&mut watch)).await?).await?;
+            let events = at_source(next_events(&mut watch)).await?;
+            self.replay(events.into_iter().filter_map(|event| event.kv).collect())
+                .await?;
             kept = Some(watch);
         }
         self.watch = kept;
@@ -231,6 +233,33 @@ pub async fn current_revision(store: &impl Endpoint) -> Result<i64, Status> {
     Ok(store.call(request).await?.header.unwrap_or_default().revision)
 }
 
+/// Whether clients may have changed etcd after `revision`. Deletions of keys with a lease do not count:
+/// leases expire without any client, and do so in a copy too.
+pub async fn was_written_after(etcd: &Client, mut revision: i64) -> bool {
+    let ends_lease = |event: &pb::Event| {
+        event.kv.as_ref().is_some_and(|pair| pair.version == 0)
+            && event.prev_kv.as_ref().is_some_and(|pair| pair.lease != 0)
+    };
+    let written = at_source(async {
+        let target = current_revision(etcd).await?;
+        let request = pb::WatchCreateRequest {
+            prev_kv: true,
+            ..changes_after(revision)
+        };
+        let mut watch = open_watch(etcd, request).await?;
+        while revision < target {
+            let events = next_events(&mut watch).await?;
+            if !events.iter().all(ends_lease) {
+                return Ok(true);
+            }
+            let last = events.last().and_then(|event| event.kv.as_ref());
+            revision = last.map_or(revision, |pair| pair.mod_revision);
+        }
+        Ok(false)
+    });
+    written.await.unwrap_or(true)
+}
+
 pub(super) async fn lease_ids(store: &impl Endpoint) -> Result<BTreeSet<i64>, Status> {
     Ok(store
         .call(pb::LeaseLeasesRequest {})
@@ -241,14 +270,17 @@ pub(super) async fn lease_ids(store: &impl Endpoint) -> Result<BTreeSet<i64>, St
         .collect())
 }
 
-async fn open_watch(etcd: &Client, start_revision: i64) -> Result<Watch, Status> {
+fn changes_after(revision: i64) -> pb::WatchCreateRequest {
     let pb::RangeRequest { key, range_end, .. } = all_keys();
-    let create = pb::WatchCreateRequest {
+    pb::WatchCreateRequest {
         key,
         range_end,
-        start_revision,
+        start_revision: revision + 1,
         ..Default::default()
-    };
+    }
+}
+
+async fn open_watch(etcd: &Client, create: pb::WatchCreateRequest) -> Result<Watch, Status> {
     let request = pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
@@ -258,8 +290,8 @@ async fn open_watch(etcd: &Client, start_revision: i64) -> Result<Watch, Status>
     Ok(responses.ready_chunks(RESPONSES_AT_ONCE))
 }
 
-async fn next_changes(watch: &mut Watch) -> Result<Vec<pb::KeyValue>, Status> {
-    let mut pairs = Vec::new();
+async fn next_events(watch: &mut Watch) -> Result<Vec<pb::Event>, Status> {
+    let mut events = Vec::new();
     for response in watch
         .next()
         .await
@@ -268,10 +300,10 @@ async fn next_changes(watch: &mut Watch) -> Result<Vec<pb::KeyValue>, Status> {
         match response? {
             response if response.compact_revision > 0 => return Err(Status::out_of_range("compacted")),
             response if response.canceled => return Err(Status::unavailable(response.cancel_reason)),
-            response => pairs.extend(response.events.into_iter().filter_map(|event| event.kv)),
+            response => events.extend(response.events),
         }
     }
-    Ok(pairs)
+    Ok(events)
 }
 
 async fn at_source<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, FollowError> {

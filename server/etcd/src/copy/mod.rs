@@ -15,7 +15,7 @@ mod stored;
 mod users;
 
 pub use export::{Export, Summary, summarize};
-pub use follower::{FollowError, Follower, current_revision};
+pub use follower::{FollowError, Follower, current_revision, was_written_after};
 pub use godwit_etcdfile::Origin;
 pub use loader::{Existing, LoadError, Loader, Reach};
 pub use saved::Saved;

@@ -37,6 +37,17 @@ pub enum KeyspaceError {
     )]
     Ahead(String),
     #[error(
+        "etcd is still being written to, so nothing was imported. Stop its writers, or use --follow; \
+         --allow-missed-writes copies it without their later writes"
+    )]
+    Busy,
+    #[error(
+        "keyspace {name} now holds the copy, but etcd was written to as the import ended, and the copy \
+         lacks {revisions} revisions. Before switching clients over, stop etcd's writers and import again \
+         with --replace"
+    )]
+    Missed { name: String, revisions: i64 },
+    #[error(
         "nothing was imported: the snapshot's values must stay in {}, and keyspace {name} is not confined to them. \
          Name them with --regions, or let the values leave with --widen", .regions.join(", ")
     )]

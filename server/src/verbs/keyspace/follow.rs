@@ -1,4 +1,4 @@
-//! `godwit keyspace import --follow`, from the verified copy to the operator's word to finish.
+//! An import that follows etcd, from the verified copy until etcd's writers have stopped.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -20,6 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Without a put for this long, the writers count as stopped.
 const IDLE_MIN: Duration = Duration::from_millis(500);
+/// The same if nobody has said that they were stopped, and how long the import waits for such a pause.
+const UNANNOUNCED_IDLE_MIN: Duration = Duration::from_secs(3);
+const UNANNOUNCED_WAIT_MAX: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
 
@@ -52,13 +55,22 @@ fn is_in_background() -> bool {
     field(5) != field(2) && field(5) != Some("-1")
 }
 
+/// When an import stops following.
+pub(super) enum Finish {
+    /// Once the operator says so, and the writers have stopped.
+    OnRequest(watch::Receiver<bool>),
+    /// Once the writers have stopped. It fails if they have not by `deadline`, which is set when it first
+    /// catches up.
+    WhenIdle { deadline: Option<Instant> },
+}
+
 pub(super) struct Following<'a> {
     pub(super) args: &'a KeyspaceImportArgs,
     pub(super) etcd: &'a mut Client,
     pub(super) loader: &'a mut Loader,
     pub(super) users: &'a mut Users,
     pub(super) follower: Follower,
-    pub(super) finish: watch::Receiver<bool>,
+    pub(super) finish: Finish,
 }
 
 impl Following<'_> {
@@ -105,6 +117,12 @@ impl Following<'_> {
                 .map(Some)
                 .map_err(failed);
         }
+        if let Finish::WhenIdle { deadline } = &mut self.finish
+            && Instant::now() >= *deadline.get_or_insert(Instant::now() + UNANNOUNCED_WAIT_MAX)
+            && self.follower.idle_time() < UNANNOUNCED_IDLE_MIN
+        {
+            return Err(KeyspaceError::Busy);
+        }
         self.print_progress(began.elapsed());
         let due = Instant::now() + SYNC_INTERVAL;
         while Instant::now() < due && !self.may_finish() {
@@ -115,16 +133,19 @@ impl Following<'_> {
     }
 
     fn may_finish(&self) -> bool {
-        *self.finish.borrow() && self.follower.idle_time() >= IDLE_MIN
+        match &self.finish {
+            Finish::OnRequest(is_asked) => *is_asked.borrow() && self.follower.idle_time() >= IDLE_MIN,
+            Finish::WhenIdle { .. } => self.follower.idle_time() >= UNANNOUNCED_IDLE_MIN,
+        }
     }
 
     fn print_progress(&self, lag: Duration) {
-        let advice = match *self.finish.borrow() {
-            true => "waiting for etcd's writers to stop".to_owned(),
-            false => format!(
+        let advice = match &self.finish {
+            Finish::OnRequest(is_asked) if !*is_asked.borrow() => format!(
                 "stop etcd's writers, then type `finish` or run `kill -USR1 {}`",
                 std::process::id()
             ),
+            _ => "waiting for etcd's writers to stop".to_owned(),
         };
         let (name, revision, lag) = (&self.args.name, self.follower.revision(), lag.as_secs_f64());
         to_stderr(&format!(

@@ -6,13 +6,14 @@ use std::time::UNIX_EPOCH;
 use godwit_etcd::admin::Admin;
 use godwit_etcd::copy::{
     Existing, Export, Follower, Loader, Origin, Reach, Saved, Summary, current_revision, snapshot,
+    was_written_after,
 };
 use godwit_etcd::{Endpoint, pb};
 use placement::Keyspace;
 use serde_json::json;
 
 use super::KeyspaceError;
-use super::follow::{Following, listen_for_finish};
+use super::follow::{Finish, Following, listen_for_finish};
 use super::manage::Output;
 use super::progress::Progress;
 use super::source::{connect_to_etcd, unreadable};
@@ -43,10 +44,9 @@ pub(super) async fn import(admin: &Admin, args: &KeyspaceImportArgs) -> Result<O
         ),
         None => Box::pin(from_etcd(admin, args, &mut users)).await?,
     };
-    if let Some(missed @ 1..) = missed {
+    if let Some(missed @ 1..) = missed.filter(|_| args.allow_missed_writes) {
         to_stderr(&format!(
-            "warning: etcd has gone on by {missed} revisions, which the copy lacks. Before switching clients \
-             over, stop its writers and import again with --replace"
+            "note: etcd has gone on by {missed} revisions, which the copy lacks"
         ));
     }
     warn_if_full(admin, &args.name).await;
@@ -109,13 +109,14 @@ async fn begin(
         .map_err(KeyspaceError::suggesting("--replace"))
 }
 
-/// Also returns how many revisions etcd made meanwhile, if it still answers.
+/// Also returns how many of etcd's revisions the copy lacks, if it still answers. Without
+/// `--allow-missed-writes`, those only end leases.
 async fn from_etcd(
     admin: &Admin,
     args: &KeyspaceImportArgs,
     users: &mut Users,
 ) -> Result<(Copied, Option<i64>), KeyspaceError> {
-    let finish = args.follow.then(listen_for_finish).transpose()?;
+    let request = args.follow.then(listen_for_finish).transpose()?;
     let unreadable = |status| unreadable(args, status);
     let mut etcd = connect_to_etcd(args).await.map_err(unreadable)?;
     users.fetch(&etcd).await?;
@@ -125,16 +126,33 @@ async fn from_etcd(
     let filled = Box::pin(async {
         let next = async || export.next().await.map_err(unreadable);
         users.protect(&mut loader).await?;
-        let Some(finish) = finish else {
-            let summary = fill(&mut loader, &args.name, keys, next).await?;
-            users.fetch(&etcd).await?;
-            return users.protect(&mut loader).await.map(|()| summary);
-        };
-        if loader.revision() != revision {
+        // Only a copy at etcd's own revision can replay etcd's changes.
+        let can_follow = loader.revision() == revision;
+        if request.is_some() && !can_follow {
             return Err(KeyspaceError::Ahead(args.name.clone()));
         }
+        let summary = fill(&mut loader, &args.name, keys, next).await?;
+        let finish = match request {
+            Some(request) => Finish::OnRequest(request),
+            None => {
+                users.fetch(&etcd).await?;
+                users.protect(&mut loader).await?;
+                if args.allow_missed_writes || current_revision(&etcd).await.map_err(unreadable)? == revision
+                {
+                    return Ok(summary);
+                }
+                if !can_follow {
+                    let is_busy = was_written_after(&etcd, revision).await;
+                    return if is_busy {
+                        Err(KeyspaceError::Busy)
+                    } else {
+                        Ok(summary)
+                    };
+                }
+                Finish::WhenIdle { deadline: None }
+            }
+        };
         let follower = Follower::begin(&loader).await?;
-        fill(&mut loader, &args.name, keys, next).await?;
         warn_if_full(admin, &format!("{}{}", args.name, Keyspace::STAGING_SUFFIX)).await;
         let following = Following {
             args,
@@ -151,10 +169,15 @@ async fn from_etcd(
     })
     .await;
     let copied = conclude(loader, filled).await?;
-    Ok((
-        copied,
-        current_revision(&etcd).await.ok().map(|now| now - revision),
-    ))
+    let missed = current_revision(&etcd).await.ok().map(|now| now - revision);
+    if let Some(revisions @ 1..) = missed
+        && !args.allow_missed_writes
+        && was_written_after(&etcd, revision).await
+    {
+        let name = args.name.clone();
+        return Err(KeyspaceError::Missed { name, revisions });
+    }
+    Ok((copied, missed))
 }
 
 async fn from_snapshot(

@@ -74,7 +74,14 @@ impl Users {
         }
         self.realm = match fetch_realm(etcd).await {
             Ok(realm) => Some(realm),
-            Err(_) if matches!(state, AuthState::Off { .. }) => None,
+            Err(status) if matches!(state, AuthState::Off { .. }) => match status.code() {
+                // The source would provide them, so going on would lose them.
+                Code::Internal | Code::DataLoss | Code::Unavailable if !self.is_target_protected => {
+                    let what = "etcd's users and roles".to_owned();
+                    return Err(KeyspaceError::Source { what, status });
+                }
+                _ => None,
+            },
             // It takes effect only if the target is dropped or opened meanwhile.
             Err(_) if self.is_target_protected => Some(Realm::root_only()),
             Err(status) => return Err(KeyspaceError::Users(status)),

@@ -17,6 +17,7 @@ pub(crate) use cert::cert;
 pub(super) use credentials::client_config;
 pub(crate) use credentials::use_credentials;
 pub(crate) use mode::security;
+pub(crate) use password::complete_etcd_user;
 pub(crate) use rights::{role, user};
 
 use super::{Exit, VerbError, connect};
@@ -43,6 +44,8 @@ pub(crate) enum SecurityError {
     SeveralUsers(String),
     #[error("no certificate client.{0}.crt, and no password: use --password-file or GODWIT_PASSWORD")]
     NoCredentials(String),
+    #[error("no password for etcd's user {0:?}: use --password-file, ETCDCTL_PASSWORD or standard input")]
+    NoEtcdPassword(String),
     #[error("cannot read the password: {0}")]
     Password(#[from] io::Error),
     #[error("the password is empty; for a user with only a certificate, use --no-password")]

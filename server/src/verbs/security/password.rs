@@ -14,6 +14,7 @@ use crate::verbs::VerbError;
 /// More than hosts accept, so that they can name the limit.
 const LINE_BYTES_MAX: u64 = 2_048;
 const VARIABLE: &str = "GODWIT_PASSWORD";
+const ETCD_VARIABLE: &str = "ETCDCTL_PASSWORD";
 
 pub(super) fn supplied(args: &CredentialArgs) -> Result<Option<String>, SecurityError> {
     let (password, source) = match &args.password_file {
@@ -27,6 +28,29 @@ pub(super) fn supplied(args: &CredentialArgs) -> Result<Option<String>, Security
         Some("") => Err(SecurityError::NoPassword(source)),
         _ => Ok(password),
     }
+}
+
+/// Completes `keyspace import --user NAME` to `NAME:PASSWORD`. Without `--login`, it takes over
+/// `--password-file`.
+pub(crate) fn complete_etcd_user(user: &mut String, args: &mut CredentialArgs) -> Result<(), SecurityError> {
+    if user.contains(':') {
+        return Ok(());
+    }
+    let password = if let Some(path) = args.password_file.take_if(|_| args.login.is_none()) {
+        from_file(&path)?
+    } else if let Ok(password) = std::env::var(ETCD_VARIABLE) {
+        password
+    } else if io::stdin().is_terminal() {
+        rpassword::prompt_password(format!("Password of etcd's user {}: ", user.escape_debug()))?
+    } else {
+        // Through the shared buffer, since `--follow` reads the later lines.
+        io::stdin().lines().next().transpose()?.unwrap_or_default()
+    };
+    if password.is_empty() {
+        return Err(SecurityError::NoEtcdPassword(user.clone()));
+    }
+    *user = format!("{user}:{password}");
+    Ok(())
 }
 
 pub(super) fn prompt(user: &str) -> Result<String, SecurityError> {

@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use futures_util::stream::{self, TryStreamExt};
 use godwit_etcd::admin::Admin;
-use godwit_etcd::copy::{Existing, FollowError, Follower, LoadError, Loader, Reach};
+use godwit_etcd::copy::{Existing, FollowError, Follower, LoadError, Loader, Reach, was_written_after};
 use godwit_etcd::pb::{self, request_op::Request::RequestPut};
 use godwit_etcd::{Client, Endpoint};
 use placement::Keyspace;
@@ -12,6 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::files::{DATABASE, OLDER_DATABASE, SNAPSHOT, read, write_member};
 use super::support::{Served, Watch, all_events, contents, get, grant, op, put, write};
+use crate::command_line::Shell;
 use crate::harness::{PATIENCE, eventually, free_address, godwit};
 
 pub(super) async fn save(client: &Client) -> Vec<u8> {
@@ -112,6 +113,62 @@ async fn keys_leases_and_users_come_from_etcd_and_go_back() {
     served.assert_refuses(&format!("{import} added:later"), "role root");
     served.run(&format!("{import} root:sesame")).unwrap();
     assert_protected(served.other.clone()).await;
+
+    let (sh, from) = (Shell::new(&served.cluster.addresses()), &served.addresses[0]);
+    let import = format!("keyspace import other --replace --from {from} --user root");
+    sh.run(&format!(
+        "echo sesame >secret
+         g {import} --password-file secret
+         ETCDCTL_PASSWORD=sesame $G {import}
+         g {import} <secret"
+    ));
+    let errors = sh.run(&format!("! g {import} </dev/null 2>&1"));
+    assert!(errors.contains("no password for etcd's user"), "{errors}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_of_a_store_that_changes_catches_up_or_fails() {
+    let served = Served::start(1, &[]).await;
+    let (source, from) = (served.client(0), &served.addresses[0]);
+    let writers = Vec::from_iter((0..2).map(|_| {
+        let source = source.clone();
+        tokio::spawn(async move {
+            for number in 0_u64.. {
+                write(&source, &format!("order/{}", number % 100), "").await;
+            }
+        })
+    }));
+    let import = format!("keyspace import other --replace --from {from}");
+    served.assert_refuses(&import, "still being written to");
+    assert_eq!(contents(&served.other).await, (1, Vec::new()));
+    let copied = served.run(&format!("{import} --allow-missed-writes")).unwrap();
+    assert!(copied["revisions_missed"].as_u64() > Some(0));
+
+    let mut import = tokio::process::Command::new(env!("CARGO_BIN_EXE_godwit"))
+        .args(import.split(' '))
+        .args(["--connect", &served.cluster.addresses()[0]])
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(import.stderr.take().unwrap()).lines();
+    while !lines.next_line().await.unwrap().unwrap().contains("following at") {}
+    writers.iter().for_each(tokio::task::JoinHandle::abort);
+    assert!(import.wait().await.unwrap().success());
+    let expected = contents(&source).await;
+    assert!(contents(&served.other).await == expected);
+
+    let lease = grant(&source, 7, 600).await;
+    source
+        .call(pb::PutRequest {
+            lease,
+            ..put("leased", "")
+        })
+        .await
+        .unwrap();
+    assert!(was_written_after(&source, expected.0).await);
+    source.call(pb::LeaseRevokeRequest { id: lease }).await.unwrap();
+    assert!(!was_written_after(&source, expected.0 + 1).await);
 }
 
 #[tokio::test]
