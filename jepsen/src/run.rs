@@ -286,6 +286,7 @@ async fn attend(
         connect: &connect,
         root: cluster.client_config(),
         stop: &stop,
+        has_true_clocks: false,
     };
     let clients = Box::pin(load.run(async |used| look(used, &connect, recorder, options.deadline()).await));
     let operator = Operator::new(parts, &plan, cluster.client_config());

@@ -80,7 +80,7 @@ pub use machine::{
 };
 pub use meter::{Meter, Usage};
 pub use peer::{COMMAND_BYTES_MAX, PeerService, serve_peer};
-pub use probe::{Degradation, Symptom};
+pub use probe::{ClockOrigin, Degradation, Symptom};
 pub use read::ReadError;
 pub use runtime::{ClockSkew, HostContext};
 pub use snapshot::failures::FailingSnapshot;

@@ -174,6 +174,12 @@ async fn run_clients(plan: Plan, line: &Line, recorder: Recorder) {
         connect: &connect_one,
         root: reader.clone(),
         stop: &stop,
+        has_true_clocks: !plan.faults.iter().any(|class| {
+            matches!(
+                class,
+                FaultClass::ClockRates | FaultClass::WildClockRates | FaultClass::ClockJump
+            )
+        }),
     };
     let stopping = async {
         line.reached(Stage::Reading).await;

@@ -53,6 +53,8 @@ pub(crate) struct Load<'a> {
     /// Reaches all hosts, with all rights.
     pub(crate) root: ClientConfig,
     pub(crate) stop: &'a CancellationToken,
+    /// Whether no fault will touch a wall clock, so that outages must count against TTLs.
+    pub(crate) has_true_clocks: bool,
 }
 
 impl Load<'_> {

@@ -4,8 +4,8 @@
 //! one has a stream of its own, since a stream that loses its full packets delivers nothing after them.
 //!
 //! Each ping carries the sender's opinion of the receiver, so a host learns from its peers that it is degraded
-//! ([`judgment`]). Each reply carries the receiver's clocks ([`wall_clock`], [`crate::lease::drift`]). No guarantee rests
-//! on any of this.
+//! ([`judgment`]). Each reply carries the receiver's clocks ([`wall_clock`], [`crate::lease::drift`]). Of all
+//! this, only [`ClockOrigin`] carries a guarantee.
 
 mod judgment;
 mod wall_clock;
@@ -15,13 +15,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::{BoxFuture, join, join_all};
 use placement::HostId;
 use storage::clock::Clock;
 use tokio::time::Instant;
 
 pub use judgment::{Degradation, Symptom};
 use judgment::{Observations, Opinions, OwnLoad, Sample};
+pub use wall_clock::ClockOrigin;
 use wall_clock::PeerClocks;
 
 use crate::host::RaftHost;
@@ -46,6 +47,9 @@ const STARVED_FACTOR: u32 = 4;
 const STARVED_MIN: Duration = Duration::from_millis(5);
 /// A peer that is silent for longer is down, not degraded.
 const PING_TIMEOUT: Duration = crate::peer::link::PATIENCE;
+/// The peers whose clocks are read on demand, and how long that may take.
+const CLOCKS_READ_MAX: usize = 8;
+const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What a host knows from its probes, and from those of its peers.
 #[derive(Default)]
@@ -129,6 +133,24 @@ impl RaftHost {
         self.shared.probes.lock().clocks.agreed_ms(own_ms, now)
     }
 
+    /// Bounds on the true time. `None` unless a peer's clock was read in the last seconds.
+    pub fn clock_origin(&self) -> Option<ClockOrigin> {
+        let own_ms = self.shared.probes.wall_clock.get()?.now_ms();
+        let now = self.env().context.uptime();
+        self.shared.probes.lock().clocks.origin(own_ms, now)
+    }
+
+    /// Reads those clocks of connected peers that [`Self::clock_origin`] lacks, without waiting for the next
+    /// probes.
+    pub fn read_clocks(&self, mut peers: Vec<HostId>) -> BoxFuture<'_, ()> {
+        let now = self.env().context.uptime();
+        peers.retain(|peer| self.reaches(peer.0) && !self.shared.probes.lock().clocks.knows(*peer, now));
+        peers.truncate(CLOCKS_READ_MAX);
+        Box::pin(async move {
+            join_all(peers.into_iter().map(|peer| self.ping(peer, CLOCK_TIMEOUT))).await;
+        })
+    }
+
     /// The round trip, and whether the peer is starved.
     async fn timed_ping(&self, peer: HostId, timeout: Duration) -> Option<(Duration, bool)> {
         let (began, sent) = (Instant::now(), self.env().context.uptime());
@@ -151,7 +173,7 @@ impl RaftHost {
         }
         if let Some(unix_ms) = reply.unix_ms {
             let clocks = &mut self.shared.probes.lock().clocks;
-            clocks.record(peer, unix_ms, (sent + received) / 2);
+            clocks.record(peer, unix_ms, sent, received);
         }
         // If all hosts are short of CPU, none is worse than the others.
         let limit = STARVED_MIN.max(self.congestion().peak() * STARVED_FACTOR);

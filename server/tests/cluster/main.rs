@@ -99,6 +99,7 @@ mod time;
 mod traces;
 mod transactions;
 mod trust;
+mod ttl_outages;
 mod ttls_and_adds;
 mod unfinished_restores;
 mod upgrades;

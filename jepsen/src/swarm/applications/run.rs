@@ -18,7 +18,7 @@ use crate::workload::{Encoding, EtcdClient, PlainClient, Used};
 pub(in crate::swarm) const INFIX: &str = "/app/";
 /// The first characters of keys, in order, spread over the shards.
 pub(super) const PLACES: [char; 3] = ['#', 'V', 'y'];
-/// A restart of all replicas may add a minute to a TTL.
+/// With wrong clocks, a restart of all replicas may add a minute to a TTL.
 pub(super) const SETTLING_MAX: Duration = Duration::from_secs(80);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Faults can fill a short run. A part that has shown nothing by its end gets this long in the healed cluster.
@@ -122,6 +122,10 @@ impl<'a> Run<'a> {
 
     pub(super) fn has(&self, part: Part) -> bool {
         self.load.parts.has(part)
+    }
+
+    pub(super) fn has_true_clocks(&self) -> bool {
+        self.load.has_true_clocks
     }
 
     fn draw(&self) -> u64 {

@@ -1,4 +1,5 @@
 //! Keys with TTLs. None may expire early or come back, a put replaces or removes the TTL, and all expire in the end.
+//! With true clocks, none is read long after its TTL either, whatever outage lies between.
 //!
 //! Each client has its own keys, and reads all of them by a reverse scan after every put.
 
@@ -14,6 +15,8 @@ use super::run::{PLACES, Run, earliest_end};
 /// Keys are retired, since a put of unknown outcome weakens the check of its key for good.
 const PUTS_PER_KEY: usize = 3;
 const KEYS_LIVE: usize = 3;
+/// A snapshot postpones expiry by up to 3 s, and a quick election may go uncounted.
+const LATE_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
 struct Version {
@@ -28,9 +31,30 @@ struct Model {
     current: Option<Version>,
     /// Puts of unknown outcome, which may take effect at any time, once.
     pending: Vec<Version>,
+    /// The last acknowledged put, if it has a TTL.
+    timed: Option<TimedPut>,
+}
+
+#[derive(Debug)]
+struct TimedPut {
+    value: i64,
+    latest_end: Duration,
+    /// The range of its shard. A merge may lose time.
+    range: KeyRange,
 }
 
 impl Model {
+    /// For a read that was sent at `sent`, and answered by the shard of `range`.
+    fn check_lateness(&self, found: Option<i64>, sent: Duration, range: &KeyRange) -> anyhow::Result<()> {
+        let read = self
+            .timed
+            .as_ref()
+            .filter(|put| Some(put.value) == found && put.range == *range);
+        let late = read.map_or(Duration::ZERO, |put| sent.saturating_sub(put.latest_end));
+        ensure!(late <= LATE_MAX, "{found:?} was read {late:?} after its TTL");
+        Ok(())
+    }
+
     fn read(&mut self, found: Option<i64>, returned: Duration) -> anyhow::Result<()> {
         if found == self.current.map(|version| version.value) {
             return Ok(());
@@ -72,12 +96,20 @@ async fn write(run: &Run<'_>, client: &Client, place: usize) {
             value: step as i64,
             earliest_end: ttl.map(|ttl| earliest_end(run.now(), ttl)),
         };
+        let range = client.locate(key.as_bytes()).range;
         let model = models.entry(key.clone()).or_default();
         match client
             .put_with_ttl(key, step.to_string(), ttl.map_or(Expiry::Never, Expiry::After))
             .await
         {
-            Ok(_) => model.current = Some(version),
+            Ok(_) => {
+                model.current = Some(version);
+                model.timed = ttl.filter(|_| run.has_true_clocks()).map(|ttl| TimedPut {
+                    value: version.value,
+                    latest_end: run.now() + ttl,
+                    range,
+                });
+            }
             Err(error) => model
                 .pending
                 .extend(error.is_outcome_unknown().then_some(version)),
@@ -106,6 +138,7 @@ async fn read(
     models: &mut BTreeMap<String, Model>,
 ) -> anyhow::Result<()> {
     let scan = client.scan(KeyRange::prefix(prefix.to_owned()), usize::MAX);
+    let sent = run.now();
     let mut pairs = scan.reverse().collect().await?;
     for (key, model) in models {
         let found = pairs
@@ -115,6 +148,10 @@ async fn read(
             run.count();
         }
         run.report(key, model.read(found, run.now()));
+        run.report(
+            key,
+            model.check_lateness(found, sent, &client.locate(key.as_bytes()).range),
+        );
     }
     if let Some(pair) = pairs.last() {
         run.report(
@@ -138,6 +175,7 @@ mod tests {
         let mut model = Model {
             current: Some(version(1, end)),
             pending: Vec::from_iter(pending_end.map(|end| version(2, Some(end)))),
+            timed: None,
         };
         reads
             .iter()
@@ -150,6 +188,27 @@ mod tests {
         assert!(!allows(Some(5), None, &[(None, 4)]));
         assert!(!allows(None, None, &[(None, 99)]));
         assert!(!allows(Some(5), None, &[(None, 5), (Some(1), 6)]));
+    }
+
+    #[test]
+    fn a_key_is_not_read_long_after_its_ttl_unless_its_shard_has_changed() {
+        let (range, at) = (KeyRange::prefix("a"), Duration::from_secs);
+        let model = Model {
+            timed: Some(TimedPut {
+                value: 1,
+                latest_end: at(5),
+                range: range.clone(),
+            }),
+            ..Model::default()
+        };
+        assert!(model.check_lateness(Some(1), at(6), &range).is_ok());
+        assert!(model.check_lateness(Some(1), at(10), &range).is_err());
+        assert!(model.check_lateness(Some(2), at(10), &range).is_ok());
+        assert!(
+            model
+                .check_lateness(Some(1), at(10), &KeyRange::prefix("b"))
+                .is_ok()
+        );
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub(crate) async fn watch_quorums(host: Host) {
             .collect();
         let lost = silent_since.iter().filter(|(_, since)| now >= **since + patience);
         host.quorums()
-            .publish_lost(lost.map(|(shard, _)| *shard).collect());
+            .publish_lost(lost.map(|(shard, _)| *shard).collect(), now);
         let is_unready = host.unready_reason().is_some();
         let stays_unready = std::mem::replace(&mut was_unready, is_unready) && is_unready;
         host.quorums().publish_unready(stays_unready);

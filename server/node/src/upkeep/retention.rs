@@ -71,12 +71,12 @@ fn needs_empty_entry(host: &Host, local: &LocalShard) -> bool {
 }
 
 pub(super) async fn propose_empty_entry(host: &Host, local: LocalShard) {
-    let stamped_ms = local.next_timestamp_ms(host);
     // It may end an outage, which needs the newest rules and a stamp.
     let entry = match local.store.limits().is_keyspace() {
-        false => local.encode_batch(host, stamped_ms, []),
-        true => Rules::V8.encode_batch(stamped_ms, []),
+        false => local.empty_batch(host).await,
+        true => Some(Rules::V8.encode_batch(local.next_timestamp_ms(host), [])),
     };
+    let Some(entry) = entry else { return };
     if let Ok(Err(error)) = tokio::time::timeout(PROPOSAL_TIMEOUT, local.group.propose(entry)).await {
         tracing::debug!(shard = %local.group.id(), %error, "the shard's clock was not advanced");
     }

@@ -1,9 +1,10 @@
-//! Keys with a TTL survive backups, restores, exports and imports, whichever wall clock is an hour off.
+//! Keys with a TTL survive backups, restores, exports, imports and restarts, whichever wall clock is an hour
+//! off.
 
 use std::process::Command;
 
 use crate::command_line::Shell;
-use crate::harness::{Cluster, until};
+use crate::harness::{Cluster, Host, until};
 
 /// Adds `$SHIFT` seconds to the wall clock.
 const SHIFTING_LIBRARY: &str = r#"
@@ -89,6 +90,38 @@ async fn keys_keep_their_ttls_from_a_host_that_is_behind_to_one_that_is_ahead() 
          g kv count"
     ));
     assert_eq!(left, "4\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_is_behind_before_a_stop_and_ahead_after_it_shortens_no_ttl() {
+    let shifter = Shifter::compile();
+    let mut cluster = shifter.cluster(3, -HOUR_S).await;
+    let sh = Shell::new(&cluster.addresses());
+    sh.run("g admin home 1 --to 1 --wait || true; g kv put a 1 --ttl 30m");
+    cluster.hosts.iter_mut().for_each(Host::kill);
+    cluster.hosts[0].wrap(&format!("exec {}", shifter.by(HOUR_S)));
+    // The wrong clock is one of only two.
+    cluster.hosts[..2].iter_mut().for_each(|host| host.start(""));
+    sh.run("retry g kv put marker 1 --ttl 1s; while g kv get marker; do sleep 0.2; done; retry g kv get a");
+}
+
+/// The clocks of all hosts have gone on by an hour, as after a long stop.
+#[tokio::test(flavor = "multi_thread")]
+async fn three_clocks_count_a_stop_although_a_fourth_is_wrong() {
+    let shifter = Shifter::compile();
+    let mut cluster = shifter.cluster(4, -HOUR_S).await;
+    let sh = Shell::new(&cluster.addresses());
+    sh.run("g kv put short 1 --ttl 30m; g kv put long 1 --ttl 90m");
+    for (host, seconds) in cluster
+        .hosts
+        .iter_mut()
+        .zip([24 * HOUR_S, HOUR_S, HOUR_S, HOUR_S])
+    {
+        host.kill();
+        host.wrap(&format!("exec {}", shifter.by(seconds)));
+    }
+    cluster.hosts.iter_mut().for_each(|host| host.start(""));
+    assert_eq!(sh.run("retry g kv get long >&2; retry g kv count"), "1\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

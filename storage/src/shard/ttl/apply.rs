@@ -1,6 +1,6 @@
 //! How entries set deadlines and delete overdue keys.
 
-use super::{Expiry, Stamp};
+use super::{Expiry, Reading, Stamp};
 use crate::shard::command::Put;
 use crate::shard::intents::Part;
 use crate::shard::machine::State;
@@ -25,6 +25,8 @@ pub struct ExpiryStatus {
     pub ticks: u64,
     /// The time from the last such entry until a key is overdue.
     pub due_in_ms: u64,
+    /// When that entry was stamped. `None` if keys may have been written later, as after a merge.
+    pub stamped: Option<Reading>,
 }
 
 impl ShardStore {
@@ -34,7 +36,16 @@ impl ShardStore {
         Some(ExpiryStatus {
             ticks: state.ttl_clock.ticks,
             due_in_ms: state.expiries.due_in_ms()?,
+            stamped: state.ttl_clock.reading(),
         })
+    }
+
+    /// Whether an entry could delete a key that is overdue by more than `by_ms`, once `unlogged_ms` have
+    /// passed.
+    pub fn has_overdue_key(&self, unlogged_ms: u64, by_ms: u64) -> bool {
+        let state = &self.shared.read().state;
+        let overdue = state.expiries.overdue_after(unlogged_ms, by_ms);
+        overdue.take(EXAMINED_MAX).any(|key| !state.blocks_write(key))
     }
 
     /// No less than what is left of a key's TTL when a leader makes this stamp, and at least 1.

@@ -1,7 +1,8 @@
 //! The replicated clock of TTLs and request ids. It may lose time, but never gains any.
 //!
 //! Every batch carries its leader's uptime, and the difference between two of one leader has passed. The gap to the
-//! next leader is bridged by how long that replica has seen no batch. Time in which no replica ran is not counted.
+//! next leader is bridged by that leader's [`Observation`], which says how long ago the last batch was at
+//! least.
 
 use bytes::Bytes;
 use prost::Message;
@@ -44,14 +45,23 @@ pub struct Stamp {
     pub map_version_min: u64,
 }
 
-/// When a replica saw a state of the clock.
+/// A time on a replica's monotonic clock by which the shard's clock had a certain state.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Observation {
     /// See [`ExpiryStatus::ticks`](super::ExpiryStatus::ticks).
     #[prost(uint64, tag = "1")]
     pub ticks: u64,
-    /// Read after `ticks`.
+    /// No earlier than the stamp that led to `ticks`.
     #[prost(uint64, tag = "2")]
+    pub uptime_ms: u64,
+}
+
+/// A leader's monotonic clock at one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reading {
+    /// See [`Stamp::run`].
+    pub run: u64,
+    /// See [`Stamp::uptime_ms`].
     pub uptime_ms: u64,
 }
 
@@ -120,6 +130,14 @@ impl Clock {
             ..*self
         };
         self.uptime_ms - since_ms
+    }
+
+    /// The latest stamp, unless keys may have been written after it.
+    pub(super) fn reading(&self) -> Option<Reading> {
+        (self.term != 0).then_some(Reading {
+            run: self.run,
+            uptime_ms: self.uptime_ms,
+        })
     }
 
     /// For a shard that is split off. Its terms begin at 1, so a higher one of its parent would hide an election.

@@ -1,7 +1,7 @@
 //! Keys that expire.
 //!
 //! A row stores its deadline on a replicated clock that advances only by durations which leaders have measured
-//! (`clock`), so no wall clock can end a key early or keep it alive. The `table` of deadlines is derived from the
+//! (`clock`), so applying an entry compares no wall clocks. The `table` of deadlines is derived from the
 //! newest rows. An entry that asks for expiry names no keys: each replica deletes the same ones (`apply`).
 
 mod apply;
@@ -10,5 +10,5 @@ mod table;
 
 pub use apply::{ExpiryStatus, TTL_MS_MAX};
 pub(super) use clock::Clock;
-pub use clock::{Observation, Stamp};
+pub use clock::{Observation, Reading, Stamp};
 pub(super) use table::{DividedDeadlines, Expiries, Expiry, SegmentBody};

@@ -1,6 +1,6 @@
 //! Which local replicas have lost their quorum: for readiness, metrics, watches and stale admin answers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -8,6 +8,9 @@ use placement::{HostId, ReplicaId, ShardId};
 
 use crate::host::Host;
 use crate::sync::lock;
+
+/// How long an outage counts as recent.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Quorums {
@@ -19,6 +22,8 @@ pub(crate) struct Quorums {
 #[derive(Default)]
 struct State {
     lost: BTreeSet<ShardId>,
+    /// The uptime until which each group's outage is recent.
+    recovering_until: BTreeMap<ShardId, Duration>,
     /// The uptime at which an admin call last gave up waiting for the placement group.
     stale_read_at: Option<Duration>,
     /// The placement replica that has caught up at least once since the start.
@@ -31,14 +36,23 @@ impl Quorums {
         lock(&self.state).lost.clone()
     }
 
-    pub(crate) fn publish_lost(&self, lost: BTreeSet<ShardId>) {
+    pub(crate) fn publish_lost(&self, lost: BTreeSet<ShardId>, now: Duration) {
         let mut state = lock(&self.state);
+        let recovering = &mut state.recovering_until;
+        recovering.retain(|_, until| now < *until);
+        recovering.extend(lost.iter().map(|shard| (*shard, now + RECOVERY_TIME)));
         match (state.lost.first(), lost.first()) {
             (None, Some(first)) => tracing::error!(groups = lost.len(), %first, "lost contact with a quorum"),
             (Some(_), None) => tracing::info!("every group has a quorum again"),
             _ => {}
         }
         state.lost = lost;
+    }
+
+    pub(crate) fn note_restart(&self, shard: ShardId, now: Duration) {
+        lock(&self.state)
+            .recovering_until
+            .insert(shard, now + RECOVERY_TIME);
     }
 
     pub(crate) fn publish_unready(&self, is_unready: bool) {
@@ -70,6 +84,11 @@ impl Host {
     /// False once the local voter of `shard` has been cut off for a few seconds. No guarantee rests on it.
     pub fn has_quorum(&self, shard: ShardId) -> bool {
         !lock(&self.quorums().state).lost.contains(&shard)
+    }
+
+    /// Whether the local replica of `shard` has lately been restarted, or without a quorum.
+    pub(crate) fn had_recent_outage(&self, shard: ShardId) -> bool {
+        lock(&self.quorums().state).recovering_until.contains_key(&shard)
     }
 
     /// Whether the placement state's totals are at least what they were before a restart.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use storage::shard::Rules;
-use storage::shard::ttl::Stamp;
 
 use crate::host::{Host, LocalShard};
 
@@ -21,15 +20,15 @@ impl Host {
                 .is_none()
             && let Ok(keeping) = local.keeping.clone().try_lock_owned()
         {
-            let stamp = Stamp {
-                keeps_revision: Some(revision),
-                ..local.stamp(self)
-            };
-            let entry = stamp.encode_under(Rules::V8, local.next_timestamp_ms(self), []);
-            let group = local.group.clone();
+            let (host, local) = (self.clone(), local.clone());
             self.spawn(async move {
+                let Some(mut stamp) = local.next_stamp(&host).await else {
+                    return;
+                };
+                stamp.keeps_revision = Some(revision);
+                let entry = stamp.encode_under(Rules::V8, local.next_timestamp_ms(&host), []);
                 // The reader's next read repeats one that fails.
-                drop(tokio::time::timeout(PROPOSAL_TIMEOUT, group.propose(entry)).await);
+                drop(tokio::time::timeout(PROPOSAL_TIMEOUT, local.group.propose(entry)).await);
                 drop(keeping);
             });
         }

@@ -9,6 +9,7 @@ pub(super) mod local;
 mod quorum_clock;
 mod sessions;
 mod snapshots;
+mod stopwatch;
 pub(super) mod worklist;
 
 use std::collections::BTreeMap;

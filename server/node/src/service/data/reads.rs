@@ -59,7 +59,7 @@ async fn read(host: &Host, local: &LocalShard, parts: Vec<Part>) {
 }
 
 /// A read of a shard that is split or merged while it is served may have seen less than its client believes to have asked for.
-/// `None`: it has to wait for a lock.
+/// `None`: it has to wait for a lock, or for the deletion of expired keys.
 pub(super) fn serve_read(
     host: &Host,
     local: &LocalShard,
@@ -74,6 +74,9 @@ pub(super) fn serve_read(
 }
 
 fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Request) -> Option<Reply> {
+    if must_await_expiry(host, local, request) {
+        return None;
+    }
     Some(match &request.op {
         Some(Op::Get(get)) if get.revision == 0 && local.store.is_write_locked(&get.key) => return None,
         Some(Op::History(history)) if local.store.is_write_locked(&history.key) => return None,
@@ -110,6 +113,19 @@ fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Reque
         }
         _ => reply::error(request.id, Code::Unimplemented, "not a read"),
     })
+}
+
+/// Every read of the present waits, whatever its keys: its revision may become that of a snapshot.
+fn must_await_expiry(host: &Host, local: &LocalShard, request: &Request) -> bool {
+    let reads_present = match &request.op {
+        Some(Op::Get(get)) => get.revision == 0,
+        Some(Op::Scan(scan)) => scan.revision == 0,
+        Some(Op::History(_) | Op::Validate(_)) => true,
+        _ => false,
+    };
+    // Stale reads must work without a quorum, and their own bound limits what they show then.
+    let is_exempt = || request.read_mode() == ReadMode::Stale && !local.group.is_in_contact();
+    reads_present && local.is_expiry_late(host) && !is_exempt()
 }
 
 /// The revision to read at; `None`: the newest.

@@ -1,5 +1,7 @@
 //! Writes: a batch of mutations becomes one Raft entry.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use client::proto::{Code, ReadMode, Reply, Request};
 use raft::{ProposeError, ReadError};
@@ -14,6 +16,11 @@ use super::record::record_mutation;
 use super::spread::{Part, in_time};
 use super::{closure, contention, entry_limits, reply, stale};
 use crate::host::{Host, LocalShard};
+
+/// How long a batch waits for the deletion of keys that expired in an outage, before its clients must try
+/// again.
+const EXPIRY_WAIT: Duration = Duration::from_secs(1);
+const EXPIRY_POLL: Duration = Duration::from_millis(20);
 
 /// Queues mutations for the log.
 pub(super) fn queue_mutations(host: &Host, local: &LocalShard, part: Part) {
@@ -120,6 +127,13 @@ async fn commit(host: &Host, local: &LocalShard, parts: &[Part]) -> Result<Vec<O
     if !local.store.is_upgraded() && requests(parts).any(has_id) {
         Box::pin(enable_request_ids(host, local)).await?;
     }
+    if host.had_recent_outage(local.group.id()) || local.is_expiry_late(host) {
+        Box::pin(await_expiry(host, local)).await?;
+    }
+    if !local.has_time_bound() {
+        // Otherwise an outage right after this batch would not count against its TTLs.
+        host.read_clocks().await;
+    }
     if requests(parts).all(|request| request.open_session_ms == 0) {
         let batch = batch(host, local, local.next_timestamp_ms(host), Vec::new(), parts);
         return commit_batch(host, &local.group, batch, None).await;
@@ -131,6 +145,19 @@ async fn commit(host: &Host, local: &LocalShard, parts: &[Part]) -> Result<Vec<O
     let batch = batch(host, local, stamp_ms, openings, parts);
     let mut outcomes: Vec<Outcome> = commit_batch(host, &local.group, batch, Some(term)).await?;
     Ok(outcomes.split_off(ceilings.len().min(outcomes.len())))
+}
+
+/// Waits until the keys that expired in an outage are gone. Only an established leader knows of all keys.
+async fn await_expiry(host: &Host, local: &LocalShard) -> Result<(), ProposeError> {
+    established_term(host, local).await?;
+    let until = host.uptime() + EXPIRY_WAIT;
+    while local.is_expiry_late(host) {
+        if !local.group.is_leader() || host.uptime() >= until {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        tokio::time::sleep(EXPIRY_POLL).await;
+    }
+    Ok(())
 }
 
 /// A shard ignores request ids before its first upkeep entry, so this proposes one.
@@ -151,15 +178,10 @@ fn requests(parts: &[Part]) -> impl Iterator<Item = &Decoded> {
 fn batch(host: &Host, local: &LocalShard, stamp_ms: u64, openings: Vec<Bytes>, parts: &[Part]) -> Bytes {
     let mutations = requests(parts).filter_map(Decoded::encoded).cloned();
     let mutations = openings.into_iter().chain(mutations);
-    if let Some(id) = requests(parts)
-        .filter_map(|request| closure::restore_id(request))
-        .max()
-    {
-        let mut stamp = local.stamp(host);
-        stamp.map_version_min = id;
-        return stamp.encode_under(Rules::V9, stamp_ms, mutations);
-    }
-    local.encode_batch(host, stamp_ms, mutations)
+    let restores = requests(parts).filter_map(|request| closure::restore_id(request));
+    let mut stamp = local.stamp(host);
+    stamp.map_version_min = restores.max().unwrap_or(0);
+    stamp.encode_under(Rules::V9, stamp_ms, mutations)
 }
 
 /// The term in which this replica leads; a new leader first applies what its predecessors left.
