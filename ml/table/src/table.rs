@@ -97,7 +97,6 @@ impl Table {
                     .take_header()
                     .map(|()| false)
                     .map_err(|mismatch| mismatch.problem),
-                _ if self.is_at_w3c_header() && self.take_header().is_ok() => Ok(false),
                 _ if self.skip_comment() => Ok(false),
                 Syntax::Delimited(dialect) => self.read_delimited(dialect),
                 Syntax::W3c(dialect) => self.read_w3c(dialect),
