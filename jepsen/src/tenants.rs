@@ -45,7 +45,6 @@ const TRAINING_WINDOWS: u64 = 1_000_000;
 /// Turns a simulated host's balancer on.
 pub(crate) fn configure(config: &mut HostConfig) {
     config.balancer.enabled = true;
-    config.balancer.external_windows = false;
     config.balancer.retrain_windows_min = TRAINING_WINDOWS;
     config.profiler.window_ms = WINDOW_MS;
     config.profiler.clock_speed = CLOCK_SPEED;
