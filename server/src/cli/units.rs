@@ -19,7 +19,7 @@ const SHORTENED: [&str; 5] = ["ttl", "deadline", "staleness", "retention", "piec
 /// milliseconds. A lower one was more likely meant as seconds or days.
 const DESTRUCTIVE: [(&str, u64); 3] = [
     ("history-age", 86_400_000),
-    ("dead-after", 5_000),
+    ("dead-after", 100_000),
     ("retention-ms", 10_000),
 ];
 
@@ -166,7 +166,7 @@ mod tests {
         for (flag, bare) in [
             ("admin limits --history-age ", 30),
             ("admin limits --history-age ", 2_592_000),
-            ("admin limits --dead-after ", 300),
+            ("admin limits --dead-after ", 86_400),
             ("admin limits --set retention_ms=", 3_600),
             ("admin limits --set limits.retention_ms=", 3_600),
             ("keyspace create a --retention-ms ", 3_600),

@@ -19,8 +19,8 @@ use super::input::{LeaseId, Octets, without_bom};
 use super::kv::failed_write;
 use super::text::{self, counted, escaped, quoted};
 
-const ENDLESS_DELETION: &str =
-    r#"delete_range needs an end that is not empty; {"hex": "ff"} follows all keys that are text"#;
+const OPEN_DELETION: &str =
+    r#"delete_range needs a first key and an end; {"hex": "00"} and {"hex": "ff"} enclose all text"#;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -52,9 +52,10 @@ struct ScopedAction {
 }
 
 impl ScopedAction {
-    /// An absent or empty `end` is more often an unset variable than intended.
-    fn is_endless_deletion(&self) -> bool {
-        matches!(&self.action, ActionDocument::DeleteRange { end, .. } if end.0.is_empty())
+    /// An absent or empty bound is more often an unset variable than intended.
+    fn is_open_deletion(&self) -> bool {
+        matches!(&self.action, ActionDocument::DeleteRange { delete_range: start, end }
+            if start.0.is_empty() || end.0.is_empty())
     }
 }
 
@@ -264,9 +265,9 @@ pub(super) fn parse(text: &[u8]) -> Result<(Steps, Outline), String> {
     if then
         .iter()
         .chain(&document.otherwise)
-        .any(ScopedAction::is_endless_deletion)
+        .any(ScopedAction::is_open_deletion)
     {
-        return Err(ENDLESS_DELETION.to_owned());
+        return Err(OPEN_DELETION.to_owned());
     }
     let outline = Outline {
         destroyed: destroyed.clone(),
@@ -523,9 +524,10 @@ mod tests {
             (r#"{"then": [{"destroy": "u/a"}, {"get": "a"}]}"#, "must follow"),
             (r#"{"then": [{"destroy": "u/a", "entity": "u/b"}]}"#, "an action"),
             (r#"{"else": [{"destroy": "u/a"}]}"#, "an action"),
-            (r#"{"then": [{"delete_range": "a"}]}"#, "needs an end"),
-            (r#"{"else": [{"delete_range": "a", "end": ""}]}"#, "needs an end"),
+            (r#"{"then": [{"delete_range": "a"}]}"#, "and an end"),
+            (r#"{"else": [{"delete_range": "a", "end": ""}]}"#, "and an end"),
             (r#"{"then": [{"delete_range": "a", "end": null}]}"#, "an action"),
+            (r#"{"then": [{"delete_range": "", "end": "q"}]}"#, "a first key"),
             ("[", "EOF"),
         ] {
             let error = parse(text.as_bytes()).expect_err(text);

@@ -128,7 +128,10 @@ fn whole_revisions(events: &[Event], wanted: usize) -> usize {
 pub(super) fn range_of(watch: &WatchArgs, encoding: Encoding) -> Result<KeyRange, VerbError> {
     let key = encoding.decode(&watch.key)?;
     Ok(match &watch.end {
-        Some(end) => KeyRange::of(key..encoding.decode(end)?),
+        Some(end) => KeyRange {
+            start: key,
+            end: encoding.decode(end)?,
+        },
         None if watch.prefix || key.is_empty() => KeyRange::prefix(key),
         None => KeyRange::of(key.clone()..=key),
     })

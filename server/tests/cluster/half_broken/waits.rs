@@ -23,7 +23,7 @@ async fn a_split_and_a_merge_name_the_silent_host_and_the_merge_ends_with_its_de
          for host in ${GODWIT_CONNECT/,/ }; do
              test $(g --connect $host admin migrations | grep -c 'waiting for host 3') = 2
          done
-         g admin limits --dead-after 5000
+         g admin limits --dead-after 5s
          wait $split
          if wait $merge; then exit 1; fi",
     );

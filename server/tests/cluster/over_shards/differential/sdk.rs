@@ -54,7 +54,10 @@ pub(super) async fn call(client: &Client, kind: Kind) -> Result<Outcome, Code> {
 
 async fn scan(client: &Client, request: plain::ScanRequest) -> plain::ScanResponse {
     let (range, mut response) = (
-        KeyRange::of(request.start..request.end),
+        KeyRange {
+            start: request.start,
+            end: request.end,
+        },
         plain::ScanResponse::default(),
     );
     response.snapshot = request.snapshot;
@@ -172,7 +175,13 @@ fn compare(compare: plain::Compare) -> Compare {
         Target::Lease(lease) => Property::Lease(lease),
         Target::Unchanged(keys) => {
             let token = SnapshotToken::from_bytes(&keys.snapshot).unwrap();
-            return Compare::unchanged(KeyRange::of(keys.start..keys.end), &token);
+            return Compare::unchanged(
+                KeyRange {
+                    start: keys.start,
+                    end: keys.end,
+                },
+                &token,
+            );
         }
     };
     Compare::new(compare.key, compare.relation.try_into().unwrap(), property)
@@ -185,12 +194,28 @@ fn action(operation: &plain::Operation) -> Action {
         Kind::Add(add) => Action::add_with_ttl(add.key, add.delta, expiry(add.ttl_ms)),
         Kind::Append(append) => Action::append_with_ttl(append.prefix, append.value, expiry(append.ttl_ms)),
         Kind::Delete(delete) => Action::delete(delete.key),
-        Kind::DeleteRange(keys) => Action::delete_range(KeyRange::of(keys.start..keys.end)),
-        Kind::Scan(scan) if scan.count_only => Action::count(KeyRange::of(scan.start..scan.end)),
-        Kind::Scan(scan) if scan.reverse => {
-            Action::scan_reverse(KeyRange::of(scan.start..scan.end), scan.limit)
-        }
-        Kind::Scan(scan) => Action::scan(KeyRange::of(scan.start..scan.end), scan.limit),
+        Kind::DeleteRange(keys) => Action::delete_range(KeyRange {
+            start: keys.start,
+            end: keys.end,
+        }),
+        Kind::Scan(scan) if scan.count_only => Action::count(KeyRange {
+            start: scan.start,
+            end: scan.end,
+        }),
+        Kind::Scan(scan) if scan.reverse => Action::scan_reverse(
+            KeyRange {
+                start: scan.start,
+                end: scan.end,
+            },
+            scan.limit,
+        ),
+        Kind::Scan(scan) => Action::scan(
+            KeyRange {
+                start: scan.start,
+                end: scan.end,
+            },
+            scan.limit,
+        ),
     }
 }
 

@@ -64,7 +64,10 @@ impl Side {
             if let Some(Target::Unchanged(keys)) = &mut compare.target {
                 keys.snapshot = self.listing.snapshot.clone();
                 must_fail |= self
-                    .differs(KeyRange::of(keys.start.clone()..keys.end.clone()))
+                    .differs(KeyRange {
+                        start: keys.start.clone(),
+                        end: keys.end.clone(),
+                    })
                     .await;
             }
         }
