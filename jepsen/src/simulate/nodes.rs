@@ -323,7 +323,7 @@ async fn operate(plan: Plan, line: &Line) {
             hosts: operator.hosts.clone(),
             keyspace: operator.keyspace,
         };
-        tokio::spawn(second.change_placement(plan.clone(), line.clone()))
+        tokio::spawn(second.change_placement(line.clone()))
     });
     let asking = async {
         if let Some(script) = &plan.script {
@@ -513,7 +513,7 @@ impl Operator {
     }
 
     /// Changes placement beside the other requests, for as long as faults go on.
-    async fn change_placement(mut self, plan: Plan, line: Line) {
+    async fn change_placement(mut self, line: Line) {
         use PlacementChange::{Rules, Shift, Standby};
         const MIX: [PlacementChange; 6] = [Shift, Shift, Shift, Shift, Standby, Rules];
         // Turns without a change leave shards idle for the planner's own moves.
