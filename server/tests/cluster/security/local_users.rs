@@ -21,6 +21,10 @@ use crate::command_line::Shell;
 use crate::harness::{PATIENCE, eventually, free_address};
 
 const IMAGE: &str = "/godwit.keyspace.Keyspaces/Image";
+/// The first bytes of framed streams.
+const PEER_STREAM: u8 = 1;
+const KEYSPACE_STREAM: u8 = 4;
+const RELAY: u8 = 6;
 
 /// Connects as the user `nobody`.
 struct OtherUser;
@@ -80,11 +84,7 @@ async fn assert_closed(address: &str) {
     ]
     .concat();
     let relay = [&(address.len() as u16).to_be_bytes(), address.as_bytes()].concat();
-    for (mark, first) in [
-        (wire::PEER_STREAM, &hello),
-        (wire::KEYSPACE_STREAM, &hello),
-        (wire::RELAY, &relay),
-    ] {
+    for (mark, first) in [(PEER_STREAM, &hello), (KEYSPACE_STREAM, &hello), (RELAY, &relay)] {
         for (connector, is_served) in [(&TcpConnector as &dyn Connector, true), (&OtherUser, false)] {
             let mut stream = connector.connect(address).await.unwrap();
             stream.write_all(&[&[mark], &first[..]].concat()).await.unwrap();
