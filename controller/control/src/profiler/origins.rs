@@ -129,11 +129,6 @@ mod tests {
         );
         assert_eq!(origins.number("east"), east);
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn invented_names_do_not_displace_the_zone_of_a_host() {

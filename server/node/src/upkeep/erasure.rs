@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::join;
 use futures_util::{StreamExt, stream};
 use placement::{ReplicaId, ShardId};
 use raft::{Group, MachineFault, Urgency};
@@ -95,32 +96,37 @@ impl Eraser {
         }
     }
 
-    /// Erases by the wall clock, which unlike an uptime goes on through restarts.
+    /// The samples have a loop of their own, since their lookups can take hours, or fail on distant shards.
     pub(crate) async fn erase_periodically(self) {
+        let forget = || async {
+            let forgotten = Box::pin(self.windows.forget_deleted_keys()).await;
+            if let Err(error) = &forgotten {
+                tracing::warn!(%error, "the samples of accesses may still name deleted keys");
+            }
+            forgotten.is_ok()
+        };
+        let erase = || async { self.erase_all().await.is_ok() };
+        join(self.in_each_period(erase), self.in_each_period(forget)).await;
+    }
+
+    /// Repeats `attempt` until it succeeds. It goes by the wall clock, which unlike an uptime goes on through
+    /// restarts.
+    async fn in_each_period<F: Future<Output = bool>>(&self, attempt: impl Fn() -> F) {
         let period = || {
             self.host
                 .now_ms()
                 .wrapping_add(self.host.id().0.wrapping_mul(STAGGER_MS))
                 / PERIOD_MS
         };
-        // Apart, since the lookups for the samples can fail on shards that have no replica here.
-        let (mut erased, mut forgotten) = (period(), period());
+        let mut done = period();
         loop {
             sleep(SCHEDULE_PAUSE).await;
             let due = period();
-            if due != erased && self.erase_all().await.is_ok() {
-                erased = due;
-            }
-            if due != forgotten {
-                match Box::pin(self.windows.forget_deleted_keys()).await {
-                    Ok(()) => forgotten = due,
-                    Err(error) => {
-                        tracing::warn!(%error, "the samples of accesses may still name deleted keys")
-                    }
+            if due != done {
+                match attempt().await {
+                    true => done = due,
+                    false => sleep(RETRY_PAUSE).await,
                 }
-            }
-            if [erased, forgotten] != [due; 2] {
-                sleep(RETRY_PAUSE).await;
             }
         }
     }

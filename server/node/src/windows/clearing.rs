@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use client::{Client, KeyRange, ReadError};
+use client::{Client, KeyRange, ReadError, ReadMode};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use godwit_control::confined::Confined;
 use godwit_control::profiler::{AccessLog, WindowArchive};
@@ -21,7 +21,9 @@ use crate::sync::lock;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(10);
-const LOOKUPS_AT_ONCE: usize = 16;
+/// So the nearest replica answers. A key that was deleted more recently is left to the next erasure.
+const LOOKUP_STALENESS: Duration = Duration::from_secs(10);
+const LOOKUPS_AT_ONCE: usize = 64;
 /// Bounds the memory of the keys that need no second lookup.
 const KNOWN_KEYS_MAX: usize = 100_000;
 
@@ -55,8 +57,9 @@ impl Windows {
     /// Removes the names of the keys that do not exist.
     pub(crate) async fn forget_deleted_keys(&self) -> io::Result<()> {
         let client = self.host.connect_client(LOOKUP_DEADLINE).await;
+        let client = client.map_err(io::Error::other)?.with_user(MOVER_USER);
         let mut lookups = Lookups {
-            client: client.map_err(io::Error::other)?.with_user(MOVER_USER),
+            client: client.with_read_mode(ReadMode::Stale(LOOKUP_STALENESS)),
             exists: BTreeMap::new(),
         };
         let mut has_forgotten = false;
