@@ -35,7 +35,7 @@ impl Client {
     pub fn snapshot(&self, range: KeyRange) -> BoxFuture<'_, Result<Snapshot, ReadError>> {
         Box::pin(async move {
             range.check_order()?;
-            let taken = Snapshot::take(&Budget::new(self), range).await;
+            let taken = Snapshot::take(&Budget::new(self), range, Hold::Nothing).await;
             Ok(taken.map_err(|failure| self.failed(failure))?)
         })
     }
@@ -64,14 +64,15 @@ pub(crate) async fn validate_or_snapshot(
     if pass(&budget, &reads, 0, Hold::Nothing).await?.is_current {
         return Ok(None);
     }
-    Snapshot::take(&budget, range).await.map(Some)
+    // A shard pauses a reader at each failed pass without gates, so more of those could use up the deadline.
+    Snapshot::take(&budget, range, Hold::Writes).await.map(Some)
 }
 
 impl Snapshot {
-    async fn take(budget: &Budget, range: KeyRange) -> Result<Self, Failure> {
+    async fn take(budget: &Budget, range: KeyRange, first: Hold) -> Result<Self, Failure> {
         let client = &budget.client;
         let mut gates = Gates::of_reader(client, vec![range.clone()]);
-        let cut = Arc::new(gates.cut(budget, Hold::Nothing).await?);
+        let cut = Arc::new(gates.cut(budget, first).await?);
         Ok(Self {
             client: client.clone(),
             range,

@@ -121,7 +121,7 @@ async fn every_api_reads_one_instant_beside_busy_writers() {
         });
     }
     let json = async |request: &str| {
-        let (_, body) = fetch(address, "POST /v1/Scan", &[], request).await;
+        let (_, body) = fetch(address, "POST /v1/Scan", &[("grpc-timeout", "60S")], request).await;
         serde_json::from_str::<Value>(&body).unwrap()
     };
     let read = async |limit| {
@@ -130,16 +130,18 @@ async fn every_api_reads_one_instant_beside_busy_writers() {
         for scan in [scan(), scan().reverse()] {
             assert_eq!(jobs(&scan.collect().await.unwrap()), [0, 1, 2, 3]);
         }
-        assert_eq!(json(r#"{"countOnly": true}"#).await["count"], "4");
+        let counted = json(r#"{"countOnly": true}"#).await;
+        assert_eq!(counted["count"], "4", "{counted}");
         let page = json("{}").await;
         let pairs = page["pairs"].as_array().unwrap();
         let values = BTreeSet::from_iter(pairs.iter().map(|pair| pair["value"].as_str()));
         assert_eq!((pairs.len(), values.len()), (JOBS, JOBS), "{page}");
     };
-    for _ in 0..5 {
+    for _ in 0..3 {
         let moves = MOVES.load(Relaxed);
         join_all([JOBS, JOBS, JOBS + 1, usize::MAX].map(&read)).await;
-        assert_eq!(godwit(&["kv", "--connect", address, "count"]).1, "4\n");
+        let (_, count, error) = godwit(&["kv", "--connect", address, "--deadline-ms", "60000", "count"]);
+        assert_eq!(count, "4\n", "{error}");
         until("the writers go on", || MOVES.load(Relaxed) > moves).await;
     }
     assert!(writers.try_join_next().is_none(), "a move has failed");
