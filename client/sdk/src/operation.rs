@@ -127,6 +127,7 @@ impl KeyRange {
     }
 
     /// The range that a Rust range of keys means, as in `KeyRange::of(b"a".as_slice()..b"c")`.
+    /// No key lies before an empty end, so a missing value cannot widen a deletion. For no end, write `start..`.
     pub fn of<K: AsRef<[u8]>>(range: impl RangeBounds<K>) -> Self {
         let start = match range.start_bound() {
             Bound::Included(key) => Bytes::copy_from_slice(key.as_ref()),
@@ -135,6 +136,8 @@ impl KeyRange {
         };
         let end = match range.end_bound() {
             Bound::Included(key) => successor(key.as_ref()),
+            // An empty `end` field would select everything. No key is empty, so none precedes a zero byte.
+            Bound::Excluded(key) if key.as_ref().is_empty() => successor(&[]),
             Bound::Excluded(key) => Bytes::copy_from_slice(key.as_ref()),
             Bound::Unbounded => Bytes::new(),
         };
@@ -180,6 +183,8 @@ mod tests {
         };
         assert_eq!(KeyRange::of::<&str>(..), range(b"", b""));
         assert_eq!(KeyRange::of("a".."c"), range(b"a", b"c"));
+        assert!(KeyRange::of("a".."").check_order().is_err());
+        assert!(!KeyRange::of(.."").contains(b"a"));
         assert_eq!(KeyRange::of("a"..="c"), range(b"a", b"c\0"));
         assert_eq!(
             KeyRange::of::<&str>((Bound::Excluded("a"), Bound::Unbounded)),

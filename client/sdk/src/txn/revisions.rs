@@ -260,10 +260,12 @@ mod tests {
 
     #[test]
     fn a_range_has_a_revision_only_if_all_its_keys_share_it() {
+        let range = |keys: std::ops::Range<&'static str>| KeyRange {
+            start: keys.start.into(),
+            end: keys.end.into(),
+        };
         let reads = [("b".."d", 1), ("d".."f", 1), ("g".."i", 1), ("i".."", 2)];
-        let revisions = Revisions::of_reads(&RangeMap::from_iter(
-            reads.map(|(keys, at)| (KeyRange::of(keys), at)),
-        ));
+        let revisions = Revisions::of_reads(&RangeMap::from_iter(reads.map(|(keys, at)| (range(keys), at))));
         for (keys, expected) in [
             ("c".."f", Some(1)),
             ("j".."", Some(2)),
@@ -272,7 +274,7 @@ mod tests {
             ("e".."h", None),
             ("h".."j", None),
         ] {
-            assert_eq!(revisions.of(&KeyRange::of(keys.clone())), expected, "{keys:?}");
+            assert_eq!(revisions.of(&range(keys.clone())), expected, "{keys:?}");
         }
     }
 }
