@@ -68,8 +68,9 @@ async fn all_descendants_die_with_godwit_its_process_group_or_its_keeper() {
     for victim in '$wrapper' '-$wrapper' '$(cat parent.pid)'; do
         for command in 'sh service; true' '(setsid sh service &); exec sleep 600'; do
             # The lock of a killed holder lasts until its lease ends.
+            round=$((round + 1))
             rm -f service.pid
-            "$G" lock l$((round += 1)) --ttl-ms 60000 -- sh -c "echo \$PPID >parent.pid; $command" &
+            "$G" lock l$round --ttl-ms 60000 -- sh -c "echo \$PPID >parent.pid; $command" &
             wrapper=$!
             retry test -s service.pid
             eval "kill -KILL -- $victim"
