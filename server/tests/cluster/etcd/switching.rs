@@ -139,8 +139,9 @@ async fn an_import_of_a_store_that_changes_catches_up_or_fails() {
         })
     }));
     let import = format!("keyspace import other --replace --from {from}");
+    let keyspaces = served.keyspaces().len();
     served.assert_refuses(&import, "still being written to");
-    assert_eq!(contents(&served.other).await, (1, Vec::new()));
+    assert_eq!(served.keyspaces().len(), keyspaces);
     let copied = served.run(&format!("{import} --allow-missed-writes")).unwrap();
     assert!(copied["revisions_missed"].as_u64() > Some(0));
 

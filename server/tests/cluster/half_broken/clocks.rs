@@ -121,7 +121,7 @@ async fn three_clocks_count_a_stop_although_a_fourth_is_wrong() {
         host.wrap(&format!("exec {}", shifter.by(seconds)));
     }
     cluster.hosts.iter_mut().for_each(|host| host.start(""));
-    assert_eq!(sh.run("retry g kv get long >&2; retry g kv count"), "1\n");
+    assert_eq!(sh.run("retry g kv get long; g kv count"), "1\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

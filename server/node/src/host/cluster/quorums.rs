@@ -11,6 +11,8 @@ use crate::sync::lock;
 
 /// How long an outage counts as recent.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
+/// A longer gap between two checks shows that the process was paused, which is an outage of all its groups.
+const CHECK_GAP_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct Quorums {
@@ -24,10 +26,19 @@ struct State {
     lost: BTreeSet<ShardId>,
     /// The uptime until which each group's outage is recent.
     recovering_until: BTreeMap<ShardId, Duration>,
+    /// The same for the last pause of the process.
+    resuming_until: Duration,
+    checked_at: Option<Duration>,
     /// The uptime at which an admin call last gave up waiting for the placement group.
     stale_read_at: Option<Duration>,
     /// The placement replica that has caught up at least once since the start.
     caught_up: Option<ReplicaId>,
+}
+
+impl State {
+    fn was_paused_before(&self, now: Duration) -> bool {
+        self.checked_at.is_some_and(|at| now > at + CHECK_GAP_MAX)
+    }
 }
 
 impl Quorums {
@@ -38,6 +49,10 @@ impl Quorums {
 
     pub(crate) fn publish_lost(&self, lost: BTreeSet<ShardId>, now: Duration) {
         let mut state = lock(&self.state);
+        if state.was_paused_before(now) {
+            state.resuming_until = now + RECOVERY_TIME;
+        }
+        state.checked_at = Some(now);
         let recovering = &mut state.recovering_until;
         recovering.retain(|_, until| now < *until);
         recovering.extend(lost.iter().map(|shard| (*shard, now + RECOVERY_TIME)));
@@ -86,9 +101,12 @@ impl Host {
         !lock(&self.quorums().state).lost.contains(&shard)
     }
 
-    /// Whether the local replica of `shard` has lately been restarted, or without a quorum.
+    /// Whether the local replica of `shard` has lately been restarted, paused or without a quorum.
     pub(crate) fn had_recent_outage(&self, shard: ShardId) -> bool {
-        lock(&self.quorums().state).recovering_until.contains_key(&shard)
+        let (state, now) = (lock(&self.quorums().state), self.uptime());
+        state.recovering_until.contains_key(&shard)
+            || now < state.resuming_until
+            || state.was_paused_before(now)
     }
 
     /// Whether the placement state's totals are at least what they were before a restart.

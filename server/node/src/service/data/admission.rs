@@ -191,7 +191,7 @@ fn submit_reads(host: &Host, local: &LocalShard, part: &mut Part) {
 }
 
 /// Whether a read that may be stale can be served as things stand.
-fn is_fresh_enough(host: &Host, local: &LocalShard, request: &Request) -> bool {
+pub(super) fn is_fresh_enough(host: &Host, local: &LocalShard, request: &Request) -> bool {
     let most = Duration::from_millis(u64::from(request.staleness_ms));
     let awake = host.env().context.awake_for();
     Lanes::of(local)

@@ -9,6 +9,7 @@ use storage::seeded_bug;
 use storage::shard::command::KeyRun;
 use storage::shard::{Overflow, ScanContent, ScanOrder, ScanQuery};
 
+use super::admission::is_fresh_enough;
 use super::authorize::Guard;
 use super::commit::ELECTION_WAIT;
 use super::lane::Turn;
@@ -40,7 +41,8 @@ async fn read(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     tracing::trace!(target: "godwit::steps", count = count as u64, "leadership asked");
     let (mode, began) = (first.read_mode(), host.uptime());
     let confirmed = tokio::time::timeout(timeout, confirm_leading(host, local, mode)).await;
-    if let Ok(Ok(())) = confirmed {
+    // A state with keys that expired in an outage must not be served as stale later.
+    if matches!(confirmed, Ok(Ok(()))) && !local.is_expiry_late(host) {
         Lanes::of(local).freshness.note(mode, began);
     }
     tracing::trace!(target: "godwit::steps", count = count as u64, "leadership confirmed");
@@ -124,7 +126,11 @@ fn must_await_expiry(host: &Host, local: &LocalShard, request: &Request) -> bool
         _ => false,
     };
     // Stale reads must work without a quorum, and their own bound limits what they show then.
-    let is_exempt = || request.read_mode() == ReadMode::Stale && !local.group.is_in_contact();
+    let is_exempt = || {
+        request.read_mode() == ReadMode::Stale
+            && !local.group.is_in_contact()
+            && is_fresh_enough(host, local, request)
+    };
     reads_present && local.is_expiry_late(host) && !is_exempt()
 }
 
