@@ -181,7 +181,8 @@ mod tests {
 
     use object_store::ObjectStoreExt;
     use object_store::aws::{AmazonS3, AmazonS3Builder};
-    use object_store::multipart::MultipartStore;
+    use object_store::multipart::{MultipartStore, PartId};
+    use object_store::path::Path;
 
     use super::*;
     use crate::s3::config::Clients;
@@ -190,10 +191,14 @@ mod tests {
     /// line.
     fn answering(reply: String) -> (AmazonS3, std::thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let builder = AmazonS3Builder::new()
             .with_access_key_id("a")
             .with_secret_access_key("b")
-            .with_endpoint(format!("http://{}", listener.local_addr().unwrap()));
+            // Naming a proxy keeps the environment's from being used.
+            .with_proxy_url(&endpoint)
+            .with_proxy_excludes("127.0.0.1")
+            .with_endpoint(endpoint);
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let mut lines = BufReader::new(stream.try_clone().unwrap())
@@ -249,8 +254,8 @@ mod tests {
         ] {
             let (client, _server) = answering(reply.clone());
             // The library's text has the path, which must not be taken for the reply.
-            let (path, id) = ("non-2xx status code: 404 ".into(), "id".to_owned());
-            let part = object_store::multipart::PartId {
+            let (path, id) = (Path::from("non-2xx status code: 404 "), "id".to_owned());
+            let part = PartId {
                 content_id: "0".to_owned(),
             };
             let answer = Answer::of(
@@ -271,7 +276,7 @@ mod tests {
     #[tokio::test]
     async fn a_deletion_is_a_request_of_its_own_whose_refusal_is_final() {
         let (client, server) = answering(refusal(403, "AccessDenied"));
-        let answer = Answer::of(&client.delete(&"old".into()).await.unwrap_err());
+        let answer = Answer::of(&client.delete(&Path::from("old")).await.unwrap_err());
         assert!(!answer.is_transient(), "{answer:?}");
         let request = tokio::task::spawn_blocking(|| server.join().unwrap());
         assert_eq!(request.await.unwrap(), "DELETE /b/old HTTP/1.1");
