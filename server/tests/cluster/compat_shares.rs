@@ -30,7 +30,8 @@ async fn stored_data_above_its_share_is_read_and_deleted() {
     .await;
 
     assert_eq!(client.count(KeyRange::prefix("0")).await.unwrap(), 2_000);
-    assert_eq!(query(&cluster, "kv delete --prefix 0").await["deleted"], 2_000);
+    // The command is repeated if it misses a deadline, so its last run need not have deleted all keys itself.
+    query(&cluster, "kv delete --prefix 0").await;
     assert_eq!(client.count(KeyRange::all()).await.unwrap(), 1);
     assert_eq!(client.get("kept").await.unwrap().pair.unwrap().value, "v");
 }

@@ -254,7 +254,13 @@ async fn concurrent_creations_and_moves_lose_nothing(clients: &Clients) {
             sums.push(entity.add("n", 1).await.unwrap());
             assert_eq!(entity.count(KeyRange::all()).await, Ok(1));
             if turn % 4 == 0 {
-                entity.move_to(region).await.unwrap();
+                // A move gives up with a conflict if others overtake each of its copies.
+                while let Err(error) = entity.move_to(region).await {
+                    assert!(
+                        matches!(error, EntityError::Write(MutationError::Conflict { .. })),
+                        "{error}"
+                    );
+                }
             }
         }
         sums

@@ -16,9 +16,9 @@ impl Regions {
     async fn start(reads: &str) -> Self {
         let (mut cluster, mut metrics) = (Cluster::processes(3), Vec::new());
         let etcd = Vec::from_iter((0..3).map(|_| free_address()));
+        let matrix = cluster.hosts[0].folder.with_file_name("rtt.csv");
+        std::fs::write(&matrix, "z1,z2,80000\nz1,z3,80000\nz2,z3,80000\n").unwrap();
         for (host, address) in cluster.hosts.iter_mut().zip(&etcd) {
-            let matrix = host.folder.with_file_name("rtt.csv");
-            std::fs::write(&matrix, "z1,z2,80000\nz1,z3,80000\nz2,z3,80000\n").unwrap();
             host.settings = vec![
                 "profiler.window_ms=1000".to_owned(),
                 format!("region=r{}", host.zone),
