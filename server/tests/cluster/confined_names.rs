@@ -93,7 +93,7 @@ async fn a_new_rule_removes_its_names_from_the_samples_abroad_and_leaves_the_oth
 #[tokio::test(flavor = "multi_thread")]
 async fn confined_shards_split_by_size_and_load_and_their_names_stay_at_home() {
     let (cluster, sh, client) =
-        with_host_abroad(&["shards.accesses_max_per_s=100", "shards.bytes_max=200000"]).await;
+        with_host_abroad(&["shards.accesses_max_per_s=20", "shards.bytes_max=200000"]).await;
     sh.run("g admin rules prefix emails/ --regions eu");
     client.refresh_map().await.unwrap();
     // Either shard can be the one that commits, and the other keys have a replica abroad.
