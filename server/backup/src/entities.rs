@@ -155,6 +155,15 @@ async fn repair(
     Ok(())
 }
 
+/// Whether an entity is listed without its keys, as a partial point may leave it. It cannot be read then.
+pub(crate) async fn is_keyless(client: &Client, entity: &Entity) -> Result<bool, EntityError> {
+    let Some(listed) = entity.locate().await? else {
+        return Ok(false);
+    };
+    let key = marker(entity.collection(), listed.slot, entity.id());
+    Ok(client.get(key).await.map_err(EntityError::Read)?.pair.is_none())
+}
+
 /// An entity that existed at the time of a backup.
 pub(crate) struct SavedEntity {
     pub(crate) marker: Bytes,
@@ -214,15 +223,7 @@ impl SavedEntity {
     }
 
     /// Creates the entity in the slot of its saved region, if that is still open. One that exists keeps its place.
-    pub(crate) async fn create(&self, client: &Client, entity: &Entity) -> Result<(), EntityError> {
-        let (collection, id) = (entity.collection(), entity.id());
-        // A partial point may have left it listed without its keys. Only then is it repaired, which reads every slot.
-        if let Some(listed) = entity.locate().await?
-            && let stored = client.get(marker(collection, listed.slot, id)).await
-            && stored.map_err(EntityError::Read)?.pair.is_none()
-        {
-            client.collection(collection)?.repair(id).await?;
-        }
+    pub(crate) async fn create(&self, entity: &Entity) -> Result<(), EntityError> {
         if entity.create().await?
             && let Some(now) = entity.locate().await?
         {

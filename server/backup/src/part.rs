@@ -116,7 +116,15 @@ pub fn check_newer_keys<'a>(
     chain: &'a Chain,
     selection: &'a Selection,
 ) -> LocalBoxFuture<'a, Result<(), RestoreError>> {
-    Box::pin(async move { refuse_newer(&client.with_user(Client::RESTORE_USER), chain, selection).await })
+    Box::pin(async move {
+        let client = client.with_user(Client::RESTORE_USER);
+        if let Part::Entity(name) = &selection.part
+            && entities::is_keyless(&client, &client.entity_named(name)?).await?
+        {
+            return Ok(());
+        }
+        refuse_newer(&client, chain, selection).await
+    })
 }
 
 /// The newer keys are those that an exact restore would delete. A restore writes none, so it can be repeated.
@@ -148,6 +156,19 @@ pub fn restore_part<'a>(
 ) -> LocalBoxFuture<'a, Result<Differences, RestoreError>> {
     Box::pin(async move {
         let client = &closure.client;
+        if let Part::Entity(name) = &selection.part {
+            let entity = client.entity_named(name)?;
+            // Before the first write, so that a refusal opens the entity again.
+            let is_saved = SavedEntity::find(chain, &entity)?.is_some();
+            // A repair reads every slot, and may find keys there.
+            if is_saved && entities::is_keyless(client, &entity).await? {
+                closure.note_writes();
+                client
+                    .collection(entity.collection())?
+                    .repair(entity.id())
+                    .await?;
+            }
+        }
         // The part is closed, so no newer key arrives after this.
         Box::pin(refuse_newer(client, chain, selection)).await?;
         let options = RestoreOptions {
@@ -171,10 +192,6 @@ pub fn restore_part<'a>(
                     }
                 }
             }
-        }
-        // Before the first write, so that a refusal opens the entity again.
-        if let Part::Entity(name) = &selection.part {
-            SavedEntity::find(chain, &client.entity_named(name)?)?;
         }
         let prefix = match &selection.part {
             Part::Prefix(prefix) => prefix.clone(),
@@ -302,7 +319,7 @@ impl<'a> Join<'a> {
             return Ok(tally);
         };
         if self.writer.is_some() {
-            saved.create(self.client, &entity).await?;
+            saved.create(&entity).await?;
         }
         self.join(saved.pairs(chain)?, live).await
     }

@@ -31,7 +31,9 @@ pub(super) fn run(args: &BackupPruneArgs) -> Result<(Value, String), VerbError> 
         return Err(BackupError::NoSeries(args.newest.clone()).into());
     }
     let others = series.others().map_err(VerbError::in_file(&series.directory))?;
-    let (replaceable, record) = (replaceable(&others, newest), series.record());
+    let (mut replaceable, record) = (replaceable(&others, newest), series.record());
+    // A script may have named the wrong one, or the clock may have gone back.
+    replaceable.retain(|path| path.file_name() < args.newest.file_name());
     let found = match read_count(&record).map_err(VerbError::in_file(&record))? {
         Some(count) => Found::Recorded(count),
         None if others.is_empty() => Found::Empty {

@@ -90,6 +90,11 @@ async fn a_series_keeps_its_number_and_the_backups_of_other_clusters() {
     sh.expect(1, "adding --shorten-to 2", &daily(8, "--keep-last 2"));
     assert_eq!(days(), "03 04 05 06 07 08\n");
     sh.run(&daily(9, "--keep-last 2 --shorten-to 2"));
+    sh.run(&format!(
+        "g backup prune {} --keep-last 1 --shorten-to 1",
+        name(8)
+    ));
+    sh.run(&format!("g backup prune {} --keep-last 2", name(9)));
     assert_eq!(days(), "08 09\n");
 
     sh.run(&format!("mkdir {}", name(1)));
