@@ -94,6 +94,13 @@ pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) ->
         None => NO_GOAL,
     };
     writeln!(out, "{survival}")?;
+    // No error, since a cluster may begin with one host.
+    if let Some(goal) = args.survive.filter(|_| is_created)
+        && let Err(unmet @ VerbError::GoalUnmet { .. }) =
+            super::rules::check_goal(connect, goal, &Default::default()).await
+    {
+        crate::output::notice(format!("warning: {unmet}"));
+    }
     if let Some(rule) = args.reads {
         super::rules::set_first_reads(connect, host, rule).await?;
         if rule != crate::cli::ReadsArg::Index {

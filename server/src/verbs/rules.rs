@@ -61,7 +61,10 @@ impl Operator<'_> {
                 falls_to_regions = confining.clone().any(|rule| rule.prefix == prefix)
                     && confining.filter(|rule| prefix.starts_with(&rule.prefix)).count() > 1;
             }
-            let sets_goal = matches!(verb, RulesVerb::Set { survive: Some(_), .. });
+            let cluster_goal = match &verb {
+                RulesVerb::Set { survive, .. } => *survive,
+                _ => None,
+            };
             let reads = reads_request(&verb, args.encoding, args.reason.clone())?;
             let request = request_of(verb, args.encoding, args.reason)?;
             let confined = match &request {
@@ -85,8 +88,8 @@ impl Operator<'_> {
             if let Some(request) = reads {
                 self.change_rules(RulesRequest::Reads(request)).await?;
             }
-            if sets_goal {
-                self.check_goal().await?;
+            if let Some(goal) = cluster_goal {
+                check_goal(self.connect, goal, &BTreeSet::new()).await?;
             }
             if let Some(prefix) = confined {
                 super::confine::wait(self.connect, Confined::Prefix(prefix.clone())).await?;
@@ -94,29 +97,6 @@ impl Operator<'_> {
             }
         }
         Ok(Listing::Rules(self.calls.rules().await.map_err(self.failed())?))
-    }
-
-    /// Fails if no placement on the present hosts meets the cluster's goal, unless the cluster still waits
-    /// for hosts.
-    async fn check_goal(&self) -> Result<(), VerbError> {
-        let calls = &self.calls;
-        let (rules, hosts, shards) =
-            tokio::try_join!(calls.rules(), calls.hosts(), calls.shards(Default::default()))
-                .map_err(self.failed())?;
-        let domains = hosts.hosts.iter().map(|host| match rules.survive() {
-            Survive::Region => &host.region,
-            Survive::Zone | Survive::Unspecified => &host.zone,
-        });
-        let domains = BTreeSet::from_iter(domains).len();
-        let is_short = domains.min(rules.replication_factor as usize) < DOMAINS_MIN;
-        match goal_name(rules.survive()) {
-            Some(goal) if is_short && !shards.shards.is_empty() => Err(VerbError::GoalUnmet {
-                goal,
-                domains,
-                replication_factor: rules.replication_factor,
-            }),
-            _ => Ok(()),
-        }
     }
 
     pub(super) async fn standby(&self, args: StandbyArgs) -> Result<Listing, VerbError> {
@@ -165,6 +145,34 @@ impl Operator<'_> {
         let reply = reply.map_err(connect::failed(self.connect, "godwit admin rules"))?;
         VerbError::check_refusal(reply.refused)
     }
+}
+
+/// Fails if no placement on the present hosts meets a goal, unless the cluster still waits for hosts. Only
+/// those in `regions` count, if it names any.
+pub(super) async fn check_goal(
+    connect: &ConnectArgs,
+    goal: SurviveArg,
+    regions: &BTreeSet<placement::Region>,
+) -> Result<(), VerbError> {
+    let calls = connect::responsive_operator(connect).await?;
+    let (rules, hosts, shards) =
+        tokio::try_join!(calls.rules(), calls.hosts(), calls.shards(Default::default()))
+            .map_err(connect::failed(connect, "godwit admin rules"))?;
+    let mut hosts = hosts.hosts;
+    hosts.retain(|host| regions.is_empty() || regions.iter().any(|region| region.0 == host.region));
+    let domains = hosts.iter().map(|host| match goal {
+        SurviveArg::Zone => &host.zone,
+        SurviveArg::Region => &host.region,
+    });
+    let domains = BTreeSet::from_iter(domains).len();
+    if domains.min(rules.replication_factor as usize) >= DOMAINS_MIN || shards.shards.is_empty() {
+        return Ok(());
+    }
+    Err(VerbError::GoalUnmet {
+        goal: goal_name(goal_of(Some(goal))).unwrap_or_default(),
+        domains,
+        replication_factor: rules.replication_factor,
+    })
 }
 
 /// Sets the goal of a new cluster, and returns what it means.

@@ -26,6 +26,14 @@ pub async fn keyspace(
         KeyspaceVerb::Import(import) => import.settings.reads,
         _ => None,
     };
+    let goal = match &args.verb {
+        KeyspaceVerb::Create { name, settings, .. }
+        | KeyspaceVerb::Update { name, settings, .. }
+        | KeyspaceVerb::Import(KeyspaceImportArgs { name, settings, .. }) => {
+            settings.survive.map(|goal| (name.clone(), goal))
+        }
+        _ => None,
+    };
     let admin = connect(hosts).await?;
     warn_of_slips(hosts, &args.verb).await;
     if let KeyspaceVerb::Create {
@@ -69,6 +77,10 @@ pub async fn keyspace(
     match args.json {
         true => writeln!(out, "{document}")?,
         false => writeln!(out, "{}", text.trim_end())?,
+    }
+    if let Some((name, goal)) = goal {
+        let regions = find(&admin, &name).await?.settings.regions;
+        crate::verbs::rules::check_goal(hosts, goal, &regions).await?;
     }
     Ok(Exit::Ok)
 }

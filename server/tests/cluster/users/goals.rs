@@ -63,4 +63,8 @@ async fn the_goal_of_the_cluster_is_recorded_but_fails_while_regions_are_missing
     sh.run("g admin rules set --survive zone");
     sh.expect(1, "the cluster has 1 and 3", "g admin rules set --survive region");
     assert_eq!(sh.json("g admin rules --json")["survive"], "region");
+    sh.run("g keyspace create zonal --survive zone");
+    for verb in ["create wide", "update zonal"] {
+        sh.expect(1, "cannot be met", &format!("g keyspace {verb} --survive region"));
+    }
 }
