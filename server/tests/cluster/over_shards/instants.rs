@@ -114,7 +114,7 @@ async fn every_api_reads_one_instant_beside_busy_writers() {
         let writer = cluster.client().await;
         move_job(&writer, job, job).await;
         writers.spawn(async move {
-            for stage in job.. {
+            for stage in (0..STAGES.len()).cycle().skip(job) {
                 move_job(&writer, job, stage).await;
                 MOVES.fetch_add(1, Relaxed);
             }
