@@ -47,6 +47,9 @@ struct Candidate {
     verdict: Verdict,
 }
 
+/// A hot shard with the reason for its cuts, or why it gets none.
+type Judged = Result<(Candidate, String), Verdict>;
+
 /// Why a shard should be cut, and into how many parts.
 struct Need {
     parts: usize,
@@ -138,9 +141,8 @@ impl Partitioner {
         }
     }
 
-    /// The shards of busy hosts that have load for two parts, the hottest first, each with the reason for its
-    /// cuts.
-    fn hot_shards(&self) -> Vec<(ShardId, Result<(Candidate, String), Verdict>)> {
+    /// The shards of busy hosts that have load for two parts, the hottest first.
+    fn hot_shards(&self) -> Vec<(ShardId, Judged)> {
         let (config, traffic) = (&self.term.config().shards, self.observer.traffic());
         let (may_split, may_spread) = (self.term.may_propose(Origin::Balance), self.term.may_spread());
         let state = self.term.state();
