@@ -30,7 +30,7 @@ pub enum SplitFileError {
     Unreadable(#[from] io::Error),
     /// The file is not text, or is too large.
     #[error(transparent)]
-    Content(#[from] table::Error),
+    Content(Box<table::Error>),
     /// The file is empty.
     #[error("holds no key; for a single shard say --shards 1")]
     NoKeys,
@@ -58,6 +58,12 @@ pub enum SplitFileError {
         /// Keys in the file.
         keys: usize,
     },
+}
+
+impl From<table::Error> for SplitFileError {
+    fn from(error: table::Error) -> Self {
+        Self::Content(Box::new(error))
+    }
 }
 
 const NO_GOAL: &str = "No survival goal is chosen. With hosts in several regions, choose one:
