@@ -423,6 +423,7 @@ mod tests {
         };
         Fetched::Whole(ShardMapReply {
             collections: Vec::new(),
+            confined: Vec::new(),
             cluster_id: "c".into(),
             version,
             shards,
