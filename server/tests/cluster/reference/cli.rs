@@ -128,7 +128,7 @@ fn describe(argument: &Arg) -> String {
         .iter()
         .map(|value| value.to_string_lossy())
         .collect();
-    if defaults.iter().any(|value| !value.is_empty()) {
+    if !argument.is_hide_default_value_set() && defaults.iter().any(|value| !value.is_empty()) {
         text += &format!(" [default: `{}`]", defaults.join(","));
     }
     if let Some(variable) = argument.get_env() {
