@@ -133,8 +133,8 @@ async fn an_import_of_a_store_that_changes_catches_up_or_fails() {
     let writers = Vec::from_iter((0..2).map(|_| {
         let source = source.clone();
         tokio::spawn(async move {
-            for number in 0_u64.. {
-                write(&source, &format!("order/{}", number % 100), "").await;
+            for number in (0..100).cycle() {
+                write(&source, &format!("order/{number}"), "").await;
             }
         })
     }));
