@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 
@@ -194,7 +195,7 @@ def test_swapped_bounds_are_refused_everywhere(db: Client) -> None:
 
 
 @pytest.mark.parametrize(("end", "error"), [(None, TypeError), ("", InvalidError), (b"", InvalidError)])
-def test_a_missing_end_deletes_nothing(db: Client, end, error) -> None:
+def test_a_missing_end_deletes_nothing(db: Client, end: Any, error: type[Exception]) -> None:
     ann = db.entity("users", "unread")
     ann.put("feed/1", "")
     with pytest.raises(error):

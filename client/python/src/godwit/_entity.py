@@ -12,11 +12,11 @@ from ._transport import Transport
 from ._types import (
     KeyValue,
     Location,
+    NoEnd,
     ReadMode,
     decode_location,
     decode_pair,
     encode,
-    NoEnd,
     range_to_delete,
     read_options,
     selects,

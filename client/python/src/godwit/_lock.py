@@ -179,6 +179,6 @@ async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -
 
     while isinstance(outcome := await transport.retry(attempt, request), UnavailableError):
         if outcome.reason is None:
-            # Over a slow link, STILL_QUEUED misses the deadline. Only a silent host makes this call fail over.
+            # Over a slow link, STILL_QUEUED comes too late. Only a silent host makes this call fail over.
             await transport.call(lambda stub: stub.Leader, pb.LeaderRequest(name=request.name))
     return outcome

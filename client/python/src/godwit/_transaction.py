@@ -19,11 +19,11 @@ from ._paging import PAGE_PAIRS_MAX, pairs_wanted
 from ._types import (
     KeyValue,
     Lease,
+    NoEnd,
     decode_pair,
     encode,
-    NoEnd,
-    range_to_delete,
     put_request,
+    range_to_delete,
     scan_request,
     selects,
     ttl_ms,

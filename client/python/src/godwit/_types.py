@@ -204,7 +204,9 @@ class NoEnd(Enum):
     OMITTED = auto()
 
 
-def range_to_delete(prefix: str | bytes, start: str | bytes, end: str | bytes | NoEnd) -> pb.DeleteRangeRequest:
+def range_to_delete(
+    prefix: str | bytes, start: str | bytes, end: str | bytes | NoEnd
+) -> pb.DeleteRangeRequest:
     keys = key_range(prefix, start, b"" if isinstance(end, NoEnd) else end)
     if not (keys.end or isinstance(end, NoEnd)):
         raise InvalidError("the end of delete_range is empty; to delete without one, leave it out")
