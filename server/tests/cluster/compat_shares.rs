@@ -17,6 +17,8 @@ async fn stored_data_above_its_share_is_read_and_deleted() {
     host.settings = vec![
         format!("data_dir={}", stored.path().join("a").display()),
         "limits.memory_bytes_max=12MiB".to_owned(),
+        // Otherwise a fold soon takes the keys below their share.
+        "index.bytes_max=1GiB".to_owned(),
     ];
     host.start("");
     wait_for_latest_version(|| query(&cluster, "admin status")).await;

@@ -63,6 +63,15 @@ impl Stream {
     }
 }
 
+fn leak_until_refused(address: &str, leaked: &mut Vec<Stream>) -> String {
+    loop {
+        match Stream::open(address) {
+            Ok(stream) => leaked.push(stream),
+            Err(refusal) => return refusal,
+        }
+    }
+}
+
 fn silent_connections(address: &str, count: usize) -> Vec<TcpStream> {
     (0..count).map(|_| TcpStream::connect(address).unwrap()).collect()
 }
@@ -87,12 +96,14 @@ async fn leaked_connections_keep_out_neither_storage_nor_peers_nor_operators() {
     writes_again(&client).await;
 
     cluster.hosts[1].kill();
-    let leaked: Vec<Stream> = (0..320).filter_map(|_| Stream::open(&address).ok()).collect();
+    let mut leaked: Vec<Stream> = (0..320).filter_map(|_| Stream::open(&address).ok()).collect();
     let silent = [
         silent_connections(&address, 260),
         silent_connections(&monitor, 80),
     ];
-    let refusal = Stream::open(&address).err().unwrap();
+    // The killed host's connections may have ended since, and left room.
+    let refusal = leak_until_refused(&address, &mut leaked);
+    assert!(leaked.len() < 320, "{}", leaked.len());
     assert!(refusal.contains("too many connections"), "{refusal}");
     cluster.admin_of(&[0]).hosts().await.unwrap();
     let seen = samples(&monitor);
@@ -122,12 +133,7 @@ async fn a_tenant_that_leaks_connections_is_named_and_keeps_out_no_other() {
     let cluster = Cluster::start_with(1, 1, &["limits.connections_max=80", &listen]).await;
     let address = &cluster.hosts[0].address;
     let mut leaked = Vec::new();
-    let refusal = loop {
-        match Stream::open(address) {
-            Ok(stream) => leaked.push(stream),
-            Err(refusal) => break refusal,
-        }
-    };
+    let refusal = leak_until_refused(address, &mut leaked);
     assert!(refusal.contains("keeps the rest for other users"), "{refusal}");
     assert!((50..=70).contains(&leaked.len()), "{}", leaked.len());
     eventually("a keyspace's client gets in", || async {

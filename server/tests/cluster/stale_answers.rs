@@ -139,33 +139,31 @@ async fn a_host_without_a_placement_replica_passes_the_mark_on() {
     }
     let relay = (0..4).find(|host| !voters.contains(host)).unwrap();
     let [relay, voter] = [relay, voters[0]].map(|host| cluster.hosts[host].address.clone());
-    let has_policy = || async {
-        let (reply, is_marked) = ask(&relay, async |admin| admin.export_settings().await).await?;
-        let settings: Settings = serde_json::from_slice(&reply.settings).unwrap();
-        Ok((settings.policy.is_some(), is_marked))
+    // `wanted`: whether the answer has the policy, and whether it is marked.
+    let answers = async |host: &str, wanted: (bool, bool)| {
+        eventually(&format!("{host} answers {wanted:?}"), || async {
+            let (reply, is_marked) = ask(host, async |admin| admin.export_settings().await).await?;
+            let settings: Settings = serde_json::from_slice(&reply.settings).unwrap();
+            let answer = (settings.policy.is_some(), is_marked);
+            assert_ne!(answer, (false, false));
+            (answer == wanted).then_some(()).ok_or(format!("{answer:?}"))
+        })
+        .await;
     };
-    eventually("the policy is current", || async {
-        let answer = has_policy().await?;
-        (answer == (true, false))
-            .then_some(())
-            .ok_or(format!("{answer:?}"))
-    })
-    .await;
-
-    voters.iter().for_each(|voter| cluster.hosts[*voter].kill());
-    assert_eq!(eventually("an answer", has_policy).await, (false, true));
+    answers(&relay, (true, false)).await;
+    answers(&voter, (true, false)).await;
 
     // One voter of three knows the policy, but not whether it is the latest.
-    cluster.hosts[voters[0]].start("");
+    voters[1..].iter().for_each(|voter| cluster.hosts[*voter].kill());
+    answers(&voter, (true, true)).await;
     let rules = eventually("the rules are shown", || {
         ask(&voter, async |admin| admin.rules().await)
     });
     assert!(rules.await.1);
-    let is_marked = eventually("the policy is relayed", || async {
-        let (has_policy, is_marked) = has_policy().await?;
-        has_policy.then_some(is_marked).ok_or_else(String::new)
-    });
-    assert!(is_marked.await);
+    answers(&relay, (true, true)).await;
+
+    cluster.hosts[voters[0]].kill();
+    answers(&relay, (false, true)).await;
 }
 
 /// The fields that matter here of `godwit.keyspace.ListReply`, which its crate does not export.
