@@ -9,8 +9,8 @@ use clap::{CommandFactory, FromArgMatches};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::{
-    AdminVerb, Cli, CollectionVerb, Command, HostNames, KeyspaceVerb, KvVerb, grouped_by_task, require_units,
-    with_hint, with_units,
+    AdminVerb, Cli, CollectionVerb, Command, HostNames, KeyspaceVerb, KvVerb, require_units,
+    with_help_layout, with_hint, with_units,
 };
 use crate::output::{Stdout, ignore_closed_pipe, notice};
 use crate::verbs::{self, Exit, VerbError, keeper, security, supervise};
@@ -53,10 +53,10 @@ async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box
         let command = with_units(Cli::command())
             .version(version)
             .mut_subcommands(|child| match child.get_name() {
-                "admin" => grouped_by_task(names.accept_in(child)),
+                "admin" => names.accept_in(child),
                 _ => child,
             });
-        Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
+        Cli::from_arg_matches(&with_help_layout(command).try_get_matches_from(arguments)?)
     };
     let mut cli = parse().map_err(|error| with_hint(error, arguments))?;
     if let Command::Keyspace(keyspace) = &mut cli.command

@@ -9,7 +9,7 @@ use super::{
     TopArgs,
 };
 
-/// A strongly consistent, sharded key-value store that moves its data to where it will be read.
+/// A strongly consistent, sharded key-value store that keeps its data near those who use it.
 #[derive(Debug, Clone, PartialEq, Parser)]
 #[command(name = "godwit", version, propagate_version = true, max_term_width = 100)]
 pub struct Cli {

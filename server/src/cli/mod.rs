@@ -4,7 +4,6 @@
 //! `GODWIT_CONNECT`, which clap reads. Flags nobody knows end the program before anything happens.
 
 mod admin;
-mod admin_help;
 mod backup;
 mod cluster;
 mod collection;
@@ -13,6 +12,7 @@ mod dev;
 mod elect;
 mod encoding;
 mod etcd_flags;
+mod help;
 mod hints;
 mod host_names;
 mod keyspace;
@@ -35,7 +35,6 @@ pub use admin::{
     PauseArgs, PlanArgs, RateArg, RecoverArgs, ReplicasArgs, ScrubArgs, ShadowArgs, ShardsArgs, SplitArgs,
     TrustArgs,
 };
-pub(crate) use admin_help::grouped_by_task;
 pub use backup::{
     BackupAbandonArgs, BackupArgs, BackupCreateArgs, BackupFollowArgs, BackupListArgs, BackupPointArgs,
     BackupPruneArgs, BackupRestoreArgs, BackupVerb, BackupVerifyArgs,
@@ -47,6 +46,7 @@ pub use dev::DevArgs;
 pub use elect::{ElectVerb, LeaderArgs, TermArgs};
 pub(crate) use encoding::from_hex;
 pub use encoding::{Encoding, EncodingError};
+pub(crate) use help::with_help_layout;
 pub(crate) use hints::with_hint;
 pub(crate) use host_names::HostNames;
 pub use keyspace::{KeyspaceArgs, KeyspaceImportArgs, KeyspaceSettings, KeyspaceVerb};
