@@ -109,9 +109,9 @@ impl Group {
                     leader: self.other_leader(&to),
                 })
             }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(e))) => {
-                Err(ReadError::NoQuorum(e.to_string()))
-            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ReadError::NoQuorum(
+                "a majority of the replicas does not answer".to_owned(),
+            )),
             Err(RaftError::Fatal(e)) => Err(ReadError::Stopped(e.to_string())),
         }
     }

@@ -145,7 +145,11 @@ impl JsonCall {
             Encoding::Text => documents.with_text(),
         };
         let message = documents.only().await.map_err(|error| {
-            let message = format!("invalid {}: {error}", method.input().name());
+            let mut message = format!("invalid {}: {error}", method.input().name());
+            // prost-reflect's errors have no kind.
+            if matches!(encoding, Encoding::Base64) && message.contains("invalid base64") {
+                message += "; to send text, add the header `godwit-encoding: text`";
+            }
             match error {
                 ReadError::TimedOut => Status::deadline_exceeded(error.to_string()),
                 ReadError::Refused(status) => status,

@@ -24,10 +24,8 @@ async fn the_json_service_refuses_base64_that_no_encoder_writes() {
             body,
         )
         .await;
-        assert!(
-            code == status && (code == 200 || said.contains("invalid base64 in")),
-            "{body}: {said}"
-        );
+        let says_why = said.contains("invalid base64 in") && said.contains("`godwit-encoding: text`");
+        assert!(code == status && (code == 200 || says_why), "{body}: {said}");
     }
 }
 

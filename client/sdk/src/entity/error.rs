@@ -20,7 +20,10 @@ pub enum EntityError {
         name: String,
     },
     /// The region has no hosts, or the collection's rules exclude it.
-    #[error("the collection has no open slot in region {region:?}")]
+    #[error(
+        "the collection has no open slot in region {region:?}: no host is there, or its rule excludes it; \
+         `godwit collection list` shows its regions"
+    )]
     UnknownRegion {
         /// Its name.
         region: String,

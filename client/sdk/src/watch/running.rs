@@ -568,7 +568,10 @@ fn first_parts(
             };
             match common(range, &shard).as_ref() == Some(range) {
                 true => Ok(vec![(range.clone(), Some(after))]),
-                false => Err("the range lies in several shards, and each counts revisions of its own"),
+                false => Err(
+                    "the range lies in several shards, and each counts revisions of its own; \
+                     start from a resume token or a snapshot instead",
+                ),
             }
         }
         WatchFrom::Position(position) => {

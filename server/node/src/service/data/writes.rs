@@ -69,7 +69,9 @@ async fn mutate(host: &Host, local: &LocalShard, mut parts: Vec<Part>) {
     drop(in_flight);
     let unknown = |_| {
         Err(ProposeError::Unknown(
-            "proposed, and not answered in time".to_owned(),
+            "a majority of the shard's replicas did not confirm the write in time; `godwit admin health` \
+             names the hosts that do not answer"
+                .to_owned(),
         ))
     };
     let mut outcomes = proposed.unwrap_or_else(unknown).map(Vec::into_iter);
