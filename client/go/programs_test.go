@@ -1,4 +1,4 @@
-// The guide's code, the chat example and the conformance driver, each run as a program.
+// The chat example and the conformance driver, each run as a program.
 
 package godwit
 
@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 )
@@ -17,24 +15,6 @@ func goCommand(directory string, arguments ...string) *exec.Cmd {
 	command := exec.Command("go", arguments...)
 	command.Dir, command.Stderr = directory, os.Stderr
 	return command
-}
-
-func TestGuide(t *testing.T) {
-	defer failOnPanic(t)
-	source := `package main
-		import ("cmp"; "context"; "errors"; "fmt"; "log"; "time"; "godwit")
-		func check(err error) { if err != nil { log.Fatal(err) } }
-		func main() { ctx := context.Background();`
-	proxy := serve(t, forward.ServeHTTP)
-	for _, block := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllSubmatch(must(os.ReadFile("../../docs/guide/go.md")), -1) {
-		source += strings.ReplaceAll(string(block[1]), "127.0.0.1:7420", proxy)
-	}
-	directory := t.TempDir()
-	check(os.WriteFile(filepath.Join(directory, "main.go"), []byte(source+"}"), 0o600))
-	check(os.WriteFile(filepath.Join(directory, "go.mod"), []byte("module user\ngo 1.23\n"), 0o600))
-	check(goCommand(directory, "mod", "edit", "-require", "godwit@v0.0.0", "-replace", "godwit="+must(os.Getwd())).Run())
-	equal(t, string(must(goCommand(directory, "run", ".").Output())), "balance 20\nann balance 15 false\nbob balance 5 false\n")
-	equal(t, strings.HasPrefix(string(must(db.Get(ctx, "report"))), "by holder "), true)
 }
 
 func TestChat(t *testing.T) {

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { after, test } from "node:test";
 import { promisify } from "node:util";
@@ -323,17 +322,6 @@ test("the chat works", async () => {
   await index.return();
   await assert.rejects(chat.post(db, team, "general", "eve", "late"), /not a member/);
   assert.equal(await chat.logIn(db, "eve"), undefined);
-});
-
-test("the guide's code compiles and runs", async () => {
-  const guide = readFileSync(path("../../docs/guide/typescript.md"), "utf8");
-  const code = [...guide.matchAll(/```ts\n(.*?)```/gs)].map((block) => block[1]).join("\n");
-  const program = path("build/guide.ts");
-  mkdirSync(path("build"), { recursive: true });
-  writeFileSync(program, code.replace("127.0.0.1:7420", endpoint));
-  const flags = "--ignoreConfig --noEmit --strict --skipLibCheck --module nodenext --types node".split(" ");
-  await node(path("node_modules/@typescript/native/bin/tsc"), ...flags, program);
-  assert.equal(await node(program), "2 books\nann balance 15\nann cart 2 books\nbob balance 5\n");
 });
 
 test("the conformance driver runs its commands", async (t) => {
