@@ -1,6 +1,6 @@
 //! Seeded random requests over a few keys, some of them invalid.
 //!
-//! They avoid the differences that docs/guide/from-etcd.md lists.
+//! They avoid the differences that docs/reference/etcd.md lists.
 
 use bytes::Bytes;
 use godwit_etcd::pb::compare::TargetUnion;
