@@ -70,6 +70,7 @@ mod models;
 mod monitoring;
 mod outages;
 mod over_shards;
+mod pages;
 mod plain;
 mod plan_simulate;
 mod power_cut;
