@@ -24,11 +24,11 @@ pub struct KvArgs {
         hide_default_value = true
     )]
     pub user: String,
-    /// Zone the access comes from [default: the zone of the host reached first]
+    /// Zone or region the access comes from [default: the zone of the host reached first]
     #[arg(
         long,
         global = true,
-        value_name = "ZONE",
+        value_name = "PLACE",
         default_value = "",
         hide_default_value = true
     )]

@@ -44,10 +44,24 @@ impl Connected {
         config.trace.clone_from(&caller.trace);
         let clock = Arc::clone(&config.clock);
         let ends = clock.now() + caller.deadline;
-        let client = match caller.wait_for_cluster {
-            true => connect_until_deadline(connect, config).await?,
-            false => connect_or_fail_fast(connect, config).await?,
+        let open = async |config| match caller.wait_for_cluster {
+            true => connect_until_deadline(connect, config).await,
+            false => connect_or_fail_fast(connect, config).await,
         };
+        let mut client = open(config.clone()).await?;
+        if !caller.origin.is_empty() {
+            // The SDK takes only zones, and only the cluster knows those of a region.
+            config.origin = client
+                .zone_in(&caller.origin)
+                .map_err(|known| VerbError::UnknownOrigin {
+                    origin: caller.origin.clone(),
+                    known: known.join(", "),
+                })?;
+            if config.origin != caller.origin {
+                config.deadline = ends.saturating_sub(clock.now());
+                client = open(config).await?;
+            }
+        }
         let client = client.with_deadline(ends.saturating_sub(clock.now()));
         let client = match caller.read_mode {
             Some(mode) => client.with_read_mode(mode),

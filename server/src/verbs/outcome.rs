@@ -305,6 +305,14 @@ pub enum VerbError {
     /// Plain keys do not move by themselves.
     #[error("--passive needs --entity, except in `kv txn` and `kv import`")]
     PassiveWithoutEntity,
+    /// No host is in the place that the caller claims to be in.
+    #[error("--origin {origin:?} is no zone or region of this cluster; use one of {known}")]
+    UnknownOrigin {
+        /// The flag's value.
+        origin: String,
+        /// The cluster's zones and regions.
+        known: String,
+    },
     /// Keys are not known to be within the regions of their rule.
     #[error("{0}. `godwit admin rules` and `godwit admin alarms` show more")]
     NotConfined(#[from] client::ConfineError),

@@ -93,6 +93,22 @@ async fn json_calls_follow_an_entity_and_name_bad_requests() {
 }
 
 #[tokio::test]
+async fn a_commands_origin_is_a_zone_or_a_region() {
+    let (_cluster, sh) = two_regions().await;
+    for region in ["eu", "us"] {
+        sh.run(&format!(
+            "g kv --origin {region} --entity users/in-{region} put a 1"
+        ));
+    }
+    let refusal = sh.run("g kv --origin mars --entity users/lost put a 1 2>&1 || true");
+    assert!(refusal.contains("use one of eu, us, z1"), "{refusal}");
+    assert_eq!(
+        sh.run("g collection entities users"),
+        "users/in-eu\teu\nusers/in-us\tus\n"
+    );
+}
+
+#[tokio::test]
 async fn commands_use_and_place_an_entity() {
     let (_cluster, sh) = two_regions().await;
     let ann = |script: &str| format!(r#"ann() {{ g kv --entity users/ann --origin z2 "$@"; }}; {script}"#);
