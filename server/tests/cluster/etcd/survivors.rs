@@ -57,11 +57,9 @@ impl Served {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recovery_page_brings_back_a_cluster_from_one_host_of_three() {
-    let page = std::fs::read_to_string("../docs/operations/recovery.md").unwrap();
-    let (healthy, rest) = page
-        .split_once("## The placement group has lost its quorum")
-        .unwrap();
-    let (recovery, replacement) = rest.split_once("## After a forced recovery").unwrap();
+    let failures = std::fs::read_to_string("../docs/operations/recovery.md").unwrap();
+    let page = std::fs::read_to_string("../docs/operations/lost-quorum.md").unwrap();
+    let (recovery, replacement) = page.split_once("## 4. Replace the lost hosts").unwrap();
     let mut served = Served::start(3, &[]).await;
     let (directory, survivor) = (
         tempfile::tempdir().unwrap(),
@@ -72,7 +70,7 @@ async fn the_recovery_page_brings_back_a_cluster_from_one_host_of_three() {
     served.run("kv put greeting hello").unwrap();
     let revision = write(&served.client(0), "key", "kept").await;
     let returning = served.cluster.index_of(2).await;
-    assert!(!run(healthy).is_empty());
+    assert!(!run(&failures).is_empty());
     served.assert_refuses("admin recover 0 --unsafe", "needs no recovery");
 
     served.cluster.hosts[1..].iter_mut().for_each(|host| host.kill());
