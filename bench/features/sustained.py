@@ -28,7 +28,7 @@ Lane = Iterator[str]
 
 
 def new_lane(rng: random.Random) -> Lane:
-    """The ids of docs/guide/grpc.md, "Safe retries"."""
+    """The ids of docs/reference/api.md, "Higher rates"."""
     name = str(uuid.uuid4())
     return (f"godwit-lane/{name}/{number}/{rng.getrandbits(128):032x}" for number in count())
 

@@ -3,5 +3,6 @@
 
 mod cli;
 mod config;
+mod links;
 mod metrics;
 mod page;
