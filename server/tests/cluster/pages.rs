@@ -9,7 +9,7 @@ use godwit_client::{
 };
 
 use super::harness::{Cluster, PATIENCE};
-use super::programs;
+use super::{collections, programs};
 
 const PAGES: [&str; 6] = ["keys", "ttl", "transactions", "changes", "locks", "errors"];
 
@@ -38,7 +38,7 @@ fn the_guides_show_its_output() {
     let expected = PAGES.map(|page| blocks(page, "text")).concat();
     programs::check_with("pages::the_guides_show_its_output", main, &expected, async || {
         let cluster = Cluster::start(3, 1).await;
-        cluster.admin().create_collection("users").await.unwrap();
+        collections::create(&cluster.admin()).await;
         let environment = vec![("GODWIT_CONNECT", cluster.addresses().join(","))];
         (cluster, environment)
     });
