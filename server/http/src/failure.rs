@@ -20,7 +20,7 @@ const ELSEWHERE: &str = "elsewhere";
 
 /// Why a call failed, more exactly than its code says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "docs/guide/grpc.md describes them")]
+#[expect(missing_docs, reason = "docs/reference/api.md describes them")]
 pub enum Reason {
     Invalid,
     TooLarge,
