@@ -139,13 +139,17 @@ async fn a_host_without_a_placement_replica_passes_the_mark_on() {
     }
     let relay = (0..4).find(|host| !voters.contains(host)).unwrap();
     let [relay, voter] = [relay, voters[0]].map(|host| cluster.hosts[host].address.clone());
-    // `wanted`: whether the answer has the policy, and whether it is marked.
+    // Whether the answer has the policy, and whether it is marked.
+    let policy_at = async |host: &str| {
+        let (reply, is_marked) = ask(host, async |admin| admin.export_settings().await).await?;
+        let settings: Settings = serde_json::from_slice(&reply.settings).unwrap();
+        let answer = (settings.policy.is_some(), is_marked);
+        assert_ne!(answer, (false, false));
+        Ok::<_, String>(answer)
+    };
     let answers = async |host: &str, wanted: (bool, bool)| {
         eventually(&format!("{host} answers {wanted:?}"), || async {
-            let (reply, is_marked) = ask(host, async |admin| admin.export_settings().await).await?;
-            let settings: Settings = serde_json::from_slice(&reply.settings).unwrap();
-            let answer = (settings.policy.is_some(), is_marked);
-            assert_ne!(answer, (false, false));
+            let answer = policy_at(host).await?;
             (answer == wanted).then_some(()).ok_or(format!("{answer:?}"))
         })
         .await;
@@ -160,10 +164,14 @@ async fn a_host_without_a_placement_replica_passes_the_mark_on() {
         ask(&voter, async |admin| admin.rules().await)
     });
     assert!(rules.await.1);
-    answers(&relay, (true, true)).await;
+    let is_marked = eventually("the policy is relayed", || async {
+        let (has_policy, is_marked) = policy_at(&relay).await?;
+        has_policy.then_some(is_marked).ok_or_else(String::new)
+    });
+    assert!(is_marked.await);
 
     cluster.hosts[voters[0]].kill();
-    answers(&relay, (false, true)).await;
+    assert_eq!(eventually("an answer", || policy_at(&relay)).await, (false, true));
 }
 
 /// The fields that matter here of `godwit.keyspace.ListReply`, which its crate does not export.
