@@ -43,7 +43,7 @@ fuzz:
 
 # Compares etcd's API with a real etcd, and runs Kubernetes and Patroni on it.
 etcd-checks:
-	server/etcd/checks/run
+	api/etcd/checks/run
 
 # Checks that the SDK's public API has only grown since BASELINE, release 0.6.
 BASELINE ?= 58aac556

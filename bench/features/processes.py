@@ -25,7 +25,7 @@ def godwit_program() -> Path:
 
 def etcd_program(name: str) -> Path:
     tools = os.environ.get("ETCD_TOOLS")
-    hint = "run `server/etcd/checks/setup DIR etcd`, and set ETCD_TOOLS to DIR"
+    hint = "run `api/etcd/checks/setup DIR etcd`, and set ETCD_TOOLS to DIR"
     return installed(f"{tools}/env/bin/{name}" if tools else name, hint)
 
 

@@ -9,7 +9,7 @@ use godwit_fuzz::{Target, fuzz, xor};
 use prost::Message;
 
 /// Larger than an input may be, so inputs are changes to it.
-const DATABASE: &[u8] = include_bytes!("../../../server/etcdfile/testdata/member.db");
+const DATABASE: &[u8] = include_bytes!("../../../api/etcdfile/testdata/member.db");
 const PAGE_BYTES: usize = 4_096;
 
 #[derive(Message)]

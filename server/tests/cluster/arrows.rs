@@ -12,12 +12,12 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ("storage", BTreeSet::from(["etcdpb"])),
         ("placement", BTreeSet::new()),
         ("server/commit", BTreeSet::new()),
-        ("server/rpc", BTreeSet::new()),
-        ("server/http", BTreeSet::new()),
+        ("node/rpc", BTreeSet::new()),
+        ("node/http", BTreeSet::new()),
         ("client/wire", BTreeSet::new()),
         ("client/tls", BTreeSet::new()),
         ("client/sdk", BTreeSet::from(["wire", "tls"])),
-        ("server/certs", BTreeSet::from(["tls"])),
+        ("node/certs", BTreeSet::from(["tls"])),
         ("raft", BTreeSet::from(["storage", "placement", "wire"])),
         ("ml/table", BTreeSet::new()),
         ("ml", BTreeSet::from(["placement", "table"])),
@@ -29,9 +29,9 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
             "controller",
             BTreeSet::from(["control", "storage", "placement", "ml", "client", "wire"]),
         ),
-        ("server/net", BTreeSet::from(["client", "placement", "ml"])),
+        ("node/net", BTreeSet::from(["client", "placement", "ml"])),
         (
-            "server/node",
+            "node",
             BTreeSet::from([
                 "controller",
                 "control",
@@ -48,7 +48,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
             ]),
         ),
         (
-            "server/etcd",
+            "api/etcd",
             BTreeSet::from([
                 "control",
                 "etcdfile",
@@ -64,15 +64,15 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "rpc",
             ]),
         ),
-        ("server/etcdfile", BTreeSet::from(["etcdpb"])),
-        ("server/backup", BTreeSet::from(["client"])),
-        ("server/bucket", BTreeSet::from(["backup"])),
-        ("server/console", BTreeSet::from(["client", "http"])),
-        ("server/plain", BTreeSet::from(["client", "http", "rpc"])),
-        ("server/localcluster", BTreeSet::from(["client", "certs"])),
-        ("server/plansim", BTreeSet::from(["ml", "placement"])),
+        ("api/etcdfile", BTreeSet::from(["etcdpb"])),
+        ("backup", BTreeSet::from(["client"])),
+        ("backup/bucket", BTreeSet::from(["backup"])),
+        ("api/console", BTreeSet::from(["client", "http"])),
+        ("api/plain", BTreeSet::from(["client", "http", "rpc"])),
+        ("demo/localcluster", BTreeSet::from(["client", "certs"])),
+        ("controller/plansim", BTreeSet::from(["ml", "placement"])),
         (
-            "server/demo",
+            "demo",
             BTreeSet::from([
                 "controller",
                 "placement",
@@ -241,7 +241,7 @@ const LAYERS: [&str; 13] = [
 
 #[test]
 fn the_hosts_imports_point_down() {
-    let sources = sources("server/node");
+    let sources = sources("node");
     // A method call needs no import, so only this file may add methods to `Host` from above.
     let (api_path, api) = sources.iter().find(|it| it.0 == "security/host_api.rs").unwrap();
     let methods = api.split_once("impl Host {").unwrap().1.split("fn ").skip(1);
@@ -353,7 +353,7 @@ const HOST_PARTS: [(&str, &str, &[&str]); 6] = [
 
 #[test]
 fn the_state_of_a_host_has_one_owner() {
-    let sources = sources("server/node");
+    let sources = sources("node");
     for (part, module, writers) in HOST_PARTS {
         let (inside, outside): (Vec<_>, Vec<_>) = sources.iter().partition(|it| it.0.starts_with(module));
         let uses = writers.iter().map(|method| format!(".{method}("));
@@ -377,7 +377,7 @@ fn redb_is_named_in_one_module() {
 #[test]
 fn the_s3_library_is_named_in_one_module() {
     for krate in allowed().into_keys() {
-        let module = if krate == "server/bucket" { "s3" } else { "none" };
+        let module = if krate == "backup/bucket" { "s3" } else { "none" };
         names_only_in(krate, "object_store", module);
     }
 }

@@ -8,9 +8,9 @@ use godwit_etcdfile::{Contents, Database, Error, Origin, Outline, open, wal, wri
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-pub(super) const SNAPSHOT: &[u8] = include_bytes!("../../../etcdfile/testdata/snapshot.db");
-pub(super) const DATABASE: &[u8] = include_bytes!("../../../etcdfile/testdata/member.db");
-const WAL: &[u8] = include_bytes!("../../../etcdfile/testdata/member.wal");
+pub(super) const SNAPSHOT: &[u8] = include_bytes!("../../../../api/etcdfile/testdata/snapshot.db");
+pub(super) const DATABASE: &[u8] = include_bytes!("../../../../api/etcdfile/testdata/member.db");
+const WAL: &[u8] = include_bytes!("../../../../api/etcdfile/testdata/member.wal");
 /// The database from before the WAL's last writes.
 pub(super) const OLDER_DATABASE: &[u8] = SNAPSHOT.split_at(SNAPSHOT.len() - 32).0;
 

@@ -122,7 +122,7 @@ impl Setting {
 #[test]
 fn the_page_is_current() {
     let defaults = serde_json::to_value(HostConfig::default()).unwrap();
-    let sources = page::sources("node/src/config") + &page::sources("../controller/src/config");
+    let sources = page::sources("../node/src/config") + &page::sources("../controller/src/config");
     let settings = settings_of(&sources, "HostConfig", "", &defaults);
     for prefix in SCOPES.iter().flat_map(|(_, prefixes)| *prefixes).chain(COMMON) {
         assert!(

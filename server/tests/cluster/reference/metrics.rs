@@ -66,9 +66,9 @@ async fn scrape_all() -> String {
     let home = cluster.index_of(cluster.shards().await[0].home).await;
     let client = cluster.client_from(&cluster.hosts[(home + 1) % 3].zone).await;
 
-    let source = page::sources("node/src/monitor")
-        + &page::sources("node/src/metrics")
-        + &page::sources("etcd/src/metrics");
+    let source = page::sources("../node/src/monitor")
+        + &page::sources("../node/src/metrics")
+        + &page::sources("../api/etcd/src/metrics");
     eventually("every metric is exported", || async {
         write_all(&client, &keys(8), "v").await;
         let (_, exported) = monitoring::get(&endpoint, "/metrics");

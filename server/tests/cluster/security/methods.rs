@@ -45,7 +45,7 @@ fn methods_in(path: &Path) -> Vec<String> {
 }
 
 pub(super) fn all_methods() -> Vec<String> {
-    ["../client/proto", "../raft", "."]
+    ["../client/proto", "../raft", "../api"]
         .iter()
         .flat_map(|directory| methods_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory)))
         .collect()

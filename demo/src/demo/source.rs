@@ -9,8 +9,8 @@ use super::{DemoError, temporary_directory, write_file};
 use crate::replay::{Trace, TraceLimits};
 
 const BUNDLED_NAME: &str = "flights-nyc13";
-const BUNDLED_TRACE: &[u8] = include_bytes!("../../../../traces/flights-nyc13/trace.csv.zst");
-const BUNDLED_ORIGINS: &[u8] = include_bytes!("../../../../traces/flights-nyc13/origins.csv");
+const BUNDLED_TRACE: &[u8] = include_bytes!("../../../traces/flights-nyc13/trace.csv.zst");
+const BUNDLED_ORIGINS: &[u8] = include_bytes!("../../../traces/flights-nyc13/origins.csv");
 /// What hosts accept by default.
 const LIMITS: TraceLimits = TraceLimits {
     key_bytes_max: 4 << 10,
