@@ -15,7 +15,7 @@ use crate::error::{End, Failure};
 use crate::proto::{self, EntityWrite, Put, TransactionResult, action::Act, mutation};
 use crate::retry::Backoff;
 use crate::setback::Refusal;
-use crate::txn::{Budget, between, recorded_outcome};
+use crate::txn::{Deadline, between, recorded_outcome};
 use crate::{Action, Client, Expiry, MutationError, Transaction};
 
 /// As in a shard.
@@ -214,7 +214,7 @@ fn check_branch(list: &[proto::Action]) -> Result<(), Failure> {
 
 /// Sets the keys in the result of a transaction that was sent as one mutation.
 pub(crate) async fn add_keys(
-    budget: &Budget,
+    deadline: &Deadline,
     mut appends: Vec<Put>,
     result: &mut TransactionResult,
 ) -> Result<(), Failure> {
@@ -223,7 +223,7 @@ pub(crate) async fn add_keys(
         appends.iter_mut().for_each(|put| put.append = None);
     }
     if !appends.is_empty() {
-        result.appended_keys = keys_of(budget, appends, result.append_number).await?;
+        result.appended_keys = keys_of(deadline, appends, result.append_number).await?;
     }
     Ok(())
 }
@@ -239,7 +239,7 @@ pub(crate) fn taken_appends(transaction: &proto::Transaction, succeeded: bool) -
 
 /// The keys of a committed list's appends. Those without a receipt count from `number`.
 pub(crate) fn keys_of(
-    budget: &Budget,
+    deadline: &Deadline,
     appends: Vec<Put>,
     number: u64,
 ) -> BoxFuture<'_, Result<Vec<Bytes>, Failure>> {
@@ -250,7 +250,7 @@ pub(crate) fn keys_of(
         }
         let mut lookups = Vec::new();
         for (placeholder, receipt) in receipts {
-            lookups.push(number_of(budget, placeholder, receipt, number));
+            lookups.push(number_of(deadline, placeholder, receipt, number));
         }
         let mut numbers = BTreeMap::from_iter(try_join_all(lookups).await.map_err(|failure| Failure {
             end: End::UnknownOutcome,
@@ -275,7 +275,7 @@ pub(crate) fn keys_of(
 
 /// Asks for a receipt until the append's part has been resolved.
 async fn number_of(
-    budget: &Budget,
+    deadline: &Deadline,
     placeholder: Bytes,
     receipt: Option<Bytes>,
     number: u64,
@@ -289,18 +289,18 @@ async fn number_of(
     if layout::parse(&placeholder).is_some_and(|key| matches!(key.kind, KeyKind::Data { .. })) {
         mark.owner = Bytes::copy_from_slice(layout::marker_of(&placeholder));
     }
-    let (budget, mut backoff) = (budget.marked(mark), Backoff::new(budget.client.shared()));
+    let (deadline, mut backoff) = (deadline.marked(mark), Backoff::new(deadline.client.shared()));
     loop {
-        if let Some(found) = recorded_outcome(&budget, receipt.clone(), &placeholder).await? {
+        if let Some(found) = recorded_outcome(&deadline, receipt.clone(), &placeholder).await? {
             return Ok((placeholder, found.append_number));
         }
         let pause = backoff.next();
-        if budget.left() <= pause {
+        if deadline.left() <= pause {
             return Err(Failure::refused(
                 Refusal::Invalid,
                 "a shard has not applied its part yet",
             ));
         }
-        budget.sleep(pause).await;
+        deadline.sleep(pause).await;
     }
 }

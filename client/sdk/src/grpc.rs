@@ -127,12 +127,12 @@ impl PageBudget {
 
 /// Divides items into pages that each fit a message. No items make one empty page.
 pub fn paginate<T: Message>(items: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
-    let (mut pages, mut page, mut budget) = (Vec::new(), Vec::new(), PageBudget::default());
+    let (mut pages, mut page, mut deadline) = (Vec::new(), Vec::new(), PageBudget::default());
     for item in items {
-        if !budget.admit(&item) {
+        if !deadline.admit(&item) {
             pages.push(std::mem::take(&mut page));
-            budget = PageBudget::default();
-            budget.admit(&item);
+            deadline = PageBudget::default();
+            deadline.admit(&item);
         }
         page.push(item);
     }
@@ -142,14 +142,14 @@ pub fn paginate<T: Message>(items: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
 
 /// Shortens the parts of a result that can be continued, so that a default gRPC client accepts it.
 pub fn fit_message(result: &mut reply::Result) {
-    let mut budget = PageBudget::default();
+    let mut deadline = PageBudget::default();
     match result {
         reply::Result::Scan(page) => {
-            budget.truncate(page);
+            deadline.truncate(page);
         }
         reply::Result::History(history) => {
             let count = history.versions.len();
-            history.versions.retain(|version| budget.admit(version));
+            history.versions.retain(|version| deadline.admit(version));
             history.more |= history.versions.len() < count;
         }
         reply::Result::Transaction(transaction) => fit_transaction(transaction),
@@ -159,7 +159,7 @@ pub fn fit_message(result: &mut reply::Result) {
 
 /// The same for the results of a transaction.
 pub fn fit_transaction(transaction: &mut TransactionResult) {
-    let mut budget = PageBudget::default();
+    let mut deadline = PageBudget::default();
     let mut scans = Vec::new();
     for result in transaction
         .results
@@ -168,10 +168,10 @@ pub fn fit_transaction(transaction: &mut TransactionResult) {
     {
         match result {
             action_result::Result::Scan(page) => scans.push(page),
-            fixed => budget.used_bytes += fixed.encoded_len() + FRAMING_BYTES,
+            fixed => deadline.used_bytes += fixed.encoded_len() + FRAMING_BYTES,
         }
     }
     for page in scans {
-        budget.truncate(page);
+        deadline.truncate(page);
     }
 }

@@ -15,7 +15,7 @@ use crate::client::misread;
 use crate::grpc::UNIX_MS_HEADER;
 use crate::proto::{KeyValue, ReadSpan, Validate, reply};
 use crate::request::Operation;
-use crate::txn::Budget;
+use crate::txn::Deadline;
 use crate::{Client, Expiry, ReadError, ReadMode, Scan};
 
 /// An expiry time that is wrong by less stays as it is, so that copies are equal to their originals.
@@ -84,7 +84,7 @@ impl Client {
             with_ttl: true,
             ..Validate::default()
         });
-        let answer = Budget::new(self).send(request).await;
+        let answer = Deadline::new(self).send(request).await;
         let reply::Result::Validate(result) = answer.map_err(|failure| self.failed(failure))?.result else {
             return Err(self.failed(misread()).into());
         };

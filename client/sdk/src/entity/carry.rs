@@ -13,7 +13,7 @@ use crate::paging::Order;
 use crate::proto::action::Act;
 use crate::proto::{DeleteRange, EntityWrite, KeyValue, Put, ReadSpan, Validate, reply};
 use crate::request::Operation;
-use crate::txn::{Attempt, Budget, Contender, Retries, Terms, bytes_of, single};
+use crate::txn::{Attempt, Contender, Deadline, Retries, Terms, bytes_of, single};
 use crate::{Client, Expiry, KeyRange};
 
 /// A shard takes 128 writes, and may also get the marker, the locator and the deletion of the source.
@@ -38,7 +38,7 @@ impl Carrier {
     pub(super) fn new(client: &Client) -> Self {
         Self {
             client: client.clone(),
-            retries: Retries::new(Budget::new(client), Contender::Queuing),
+            retries: Retries::new(Deadline::new(client), Contender::Queuing),
             copy: None,
             copies: 0,
             conflicts: 0,
@@ -85,11 +85,11 @@ impl Carrier {
         }
         self.copies += 1;
         // Others must not wait behind its place in the queues, or behind its gates.
-        self.retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
+        self.retries = Retries::new(Deadline::new(&self.client), Contender::Queuing);
         self.discard();
         let copy = self.copy.insert(StagedCopy::new(&self.client, source, target));
         copy.fill().await?;
-        self.retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
+        self.retries = Retries::new(Deadline::new(&self.client), Contender::Queuing);
         Ok(())
     }
 
@@ -115,7 +115,7 @@ async fn copy_inline(attempt: &Attempt, source: &Marker, target: &Marker) -> Res
     if pairs.len() > INLINE_KEYS_MAX || pairs.iter().map(bytes_of).sum::<usize>() > INLINE_BYTES_MAX {
         return Ok(false);
     }
-    for (pair, put) in with_ttls(&attempt.budget, pairs).await? {
+    for (pair, put) in with_ttls(&attempt.deadline, pairs).await? {
         let key = target.stored(&own_key(&pair.key));
         attempt.write(Act::Put(Put { key, ..put }));
     }
@@ -124,10 +124,10 @@ async fn copy_inline(attempt: &Attempt, source: &Marker, target: &Marker) -> Res
 
 /// Each pair with the put that stores it again, for no less than what is left of its TTL.
 pub(super) async fn with_ttls(
-    budget: &Budget,
+    deadline: &Deadline,
     pairs: Vec<KeyValue>,
 ) -> Result<Vec<(KeyValue, Put)>, Failure> {
-    let calls = Vec::from_iter(pairs.iter().map(|pair| ttl_left_ms(budget, pair)));
+    let calls = Vec::from_iter(pairs.iter().map(|pair| ttl_left_ms(deadline, pair)));
     let ttls_ms = try_join_all(calls).await?;
     let with_put = |(pair, ttl_ms): (KeyValue, u64)| {
         let put = pair.expiry().put(pair.key.clone(), pair.value.clone());
@@ -138,7 +138,7 @@ pub(super) async fn with_ttls(
 
 /// What the source's home has measured, or 0. The expiry time alone would depend on wall clocks.
 /// If the key has changed since it was read, the move does not commit this version.
-async fn ttl_left_ms(budget: &Budget, pair: &KeyValue) -> Result<u64, Failure> {
+async fn ttl_left_ms(deadline: &Deadline, pair: &KeyValue) -> Result<u64, Failure> {
     if pair.expiry() == Expiry::Never {
         return Ok(0);
     }
@@ -152,18 +152,18 @@ async fn ttl_left_ms(budget: &Budget, pair: &KeyValue) -> Result<u64, Failure> {
         with_ttl: true,
         ..Validate::default()
     });
-    match budget.send(request).await?.result {
+    match deadline.send(request).await?.result {
         reply::Result::Validate(result) => Ok(result.ttl_ms),
         _ => Err(misread()),
     }
 }
 
-/// The budget for a move's commit, with the request ids of its source. Call it only once the source is prepared.
+/// The deadline for a move's commit, with the request ids of its source. Call it only once the source is prepared.
 /// If the source is in the anchor's shard instead, its ids are there already.
 pub(crate) async fn carry_request_ids(
-    budget: &Budget,
+    deadline: &Deadline,
     KeyRange { start, end }: KeyRange,
-) -> Result<Budget, Failure> {
+) -> Result<Deadline, Failure> {
     let export = Operation::Validate(Validate {
         spans: vec![ReadSpan {
             start,
@@ -173,9 +173,14 @@ pub(crate) async fn carry_request_ids(
         with_request_ids: true,
         ..Validate::default()
     });
-    let reply::Result::RequestIds(request_ids) = budget.send(export).await?.result else {
+    let reply::Result::RequestIds(request_ids) = deadline.send(export).await?.result else {
         return Err(misread());
     };
-    let mark = budget.client.entity_write.as_deref().cloned().unwrap_or_default();
-    Ok(budget.marked(EntityWrite { request_ids, ..mark }))
+    let mark = deadline
+        .client
+        .entity_write
+        .as_deref()
+        .cloned()
+        .unwrap_or_default();
+    Ok(deadline.marked(EntityWrite { request_ids, ..mark }))
 }

@@ -20,8 +20,8 @@ use crate::proto::{EntityWrite, mutation, reply};
 use crate::request::Operation;
 use crate::transaction::Counts;
 use crate::txn::{
-    Attempt, Budget, Contender, Plan, Retries, Terms, Wait, are_unchanged, compared_ranges, earlier_outcome,
-    is_range, written_by,
+    Attempt, Contender, Deadline, Plan, Retries, Terms, Wait, are_unchanged, compared_ranges,
+    earlier_outcome, is_range, written_by,
 };
 use crate::{Client, KeyRange};
 
@@ -43,9 +43,9 @@ impl Client {
             return Err(EntityError::invalid(message));
         }
         self.shared().counters.transactions.add(1);
-        let (budget, mut entities) = (Budget::new(&self.with_own_passive()), Vec::new());
+        let (deadline, mut entities) = (Deadline::new(&self.with_own_passive()), Vec::new());
         for entity in std::mem::take(&mut transaction.entities) {
-            let entity = entity.through(&budget.client);
+            let entity = entity.through(&deadline.client);
             let own = entity.guess().await?.own;
             entities.push((entity, own));
         }
@@ -63,7 +63,7 @@ impl Client {
         let owner = owner.flatten().filter(|_| !transaction.request_id.is_empty());
         let execution = Execution {
             transaction,
-            budget,
+            deadline,
             entities,
             owner,
         };
@@ -76,7 +76,7 @@ impl Client {
 
 struct Execution {
     transaction: EntityTransaction,
-    budget: Budget,
+    deadline: Deadline,
     /// Each with the client's own slot in its collection.
     entities: Vec<(Entity, u32)>,
     /// The entity that keeps the request id: that of the first append or else write in either branch, unless that is a plain one.
@@ -89,7 +89,7 @@ impl Execution {
             let plain = self.transaction.acts().filter(|(index, _)| index.is_none());
             plain
                 .filter_map(|(_, act)| written_by(act))
-                .try_for_each(|keys| check_plain_write(&self.budget.client, &keys.start))?;
+                .try_for_each(|keys| check_plain_write(&self.deadline.client, &keys.start))?;
             match self.in_one_shard().await? {
                 Some(outcome) => Ok(outcome),
                 None => self.over_shards().await,
@@ -115,7 +115,7 @@ impl Execution {
             if stored.compares.iter().any(is_range) || stored.has_client_scans() {
                 return Ok(None);
             }
-            let budget = self.budget.marked(EntityWrite {
+            let deadline = self.deadline.marked(EntityWrite {
                 markers: markers.iter().map(|marker| marker.key.clone()).collect(),
                 owner: self
                     .owner
@@ -125,7 +125,7 @@ impl Execution {
             let counts = Counts::of(&stored);
             let appends = [false, true].map(|succeeded| append::taken_appends(&stored, succeeded));
             let whole = Operation::Mutation(mutation::Op::Transaction(stored));
-            let answer = budget.send_as(whole, self.transaction.request_id.clone()).await;
+            let answer = deadline.send_as(whole, self.transaction.request_id.clone()).await;
             if answer.is_err() {
                 guesses
                     .iter()
@@ -138,7 +138,7 @@ impl Execution {
                     if result.replayed && appends.iter().any(|put| put.receipt().is_some()) {
                         return Ok(None);
                     }
-                    append::add_keys(&budget, appends, &mut result).await?;
+                    append::add_keys(&deadline, appends, &mut result).await?;
                     Ok(Some(self.transaction.outcome(&markers, counts, result)))
                 }
                 reply::Result::Step(_) => Ok(None),
@@ -149,8 +149,8 @@ impl Execution {
 
     fn over_shards(&self) -> BoxFuture<'_, Result<Outcome, Failure>> {
         Box::pin(async move {
-            let (transaction, budget) = (&self.transaction, &self.budget);
-            let mut retries = Retries::new(budget.clone(), Contender::Racing);
+            let (transaction, deadline) = (&self.transaction, &self.deadline);
+            let mut retries = Retries::new(deadline.clone(), Contender::Racing);
             let mut has_changed = false;
             loop {
                 let attempt = retries.begin().await?;
@@ -159,7 +159,7 @@ impl Execution {
                 let mut stored = transaction.stored(&markers);
                 append::prepare(&mut stored, &transaction.request_id)?;
                 let plan = Plan::new(&stored, transaction.request_id.clone(), Wait::Commit)?;
-                let mut ranges = Vec::from_iter(compared_ranges(budget, &stored.compares)?.iter().cloned());
+                let mut ranges = Vec::from_iter(compared_ranges(deadline, &stored.compares)?.iter().cloned());
                 let may_hold = self.add_ranges(&attempt, &markers, &mut ranges).await?;
                 // Where ranges overlap, the earlier revision counts.
                 ranges.sort_by_key(|(_, revision)| Reverse(*revision));
@@ -191,11 +191,11 @@ impl Execution {
                     Ok(None) => continue,
                     Err(failure) => {
                         let Terms { request, mark, .. } = terms();
-                        let budget = budget.marked(mark.unwrap_or_default());
-                        (earlier_outcome(&budget, request, failure).await?, Vec::new())
+                        let deadline = deadline.marked(mark.unwrap_or_default());
+                        (earlier_outcome(&deadline, request, failure).await?, Vec::new())
                     }
                 };
-                let result = plan.result(budget, &mut done, read).await?;
+                let result = plan.result(deadline, &mut done, read).await?;
                 return Ok(transaction.outcome(&markers, Counts::of(&stored), result));
             }
         })

@@ -11,7 +11,7 @@ use super::handle::check_key;
 use super::{Entity, EntityError, TxEntity};
 use crate::error::Failure;
 use crate::proto::action::Act;
-use crate::txn::{Budget, Contender, Retries, Terms};
+use crate::txn::{Contender, Deadline, Retries, Terms};
 use crate::{Client, Expiry};
 
 /// An entity with its first keys.
@@ -37,11 +37,11 @@ impl Client {
         region: Option<&'f str>,
     ) -> BoxFuture<'f, Result<Vec<bool>, EntityError>> {
         Box::pin(async move {
-            let budget = Budget::new(&self.with_own_passive());
+            let deadline = Deadline::new(&self.with_own_passive());
             let (mut guesses, mut slots) = (Vec::new(), Vec::new());
             for NewEntity { entity, pairs } in entities {
                 pairs.iter().try_for_each(|(key, ..)| check_key(key))?;
-                budget.client.note_passive(entity);
+                deadline.client.note_passive(entity);
                 let guess = entity.guess().await?;
                 guesses.push(guess);
                 slots.push(match region {
@@ -50,7 +50,7 @@ impl Client {
                 });
             }
             self.shared().counters.transactions.add(1);
-            let created = create(budget, entities, &slots).await;
+            let created = create(deadline, entities, &slots).await;
             let created = created.map_err(|failure| self.write_failed(failure))?;
             for index in (0..entities.len()).filter(|index| created[*index]) {
                 entities[index]
@@ -62,9 +62,9 @@ impl Client {
     }
 }
 
-async fn create(budget: Budget, entities: &[NewEntity], slots: &[u32]) -> Result<Vec<bool>, Failure> {
+async fn create(deadline: Deadline, entities: &[NewEntity], slots: &[u32]) -> Result<Vec<bool>, Failure> {
     let locators = Vec::from_iter(entities.iter().map(|new| new.entity.locator_key()));
-    let mut retries = Retries::new(budget, Contender::Racing);
+    let mut retries = Retries::new(deadline, Contender::Racing);
     loop {
         let attempt = retries.begin().await?;
         let are_new = Vec::from_iter(attempt.all_stored(&locators).await?.iter().map(Option::is_none));

@@ -14,7 +14,7 @@ use super::{Collection, EntityError};
 use crate::grpc::PAGE_BYTES_MAX;
 use crate::paging::{At, Page, Run};
 use crate::proto::KeyValue;
-use crate::txn::Budget;
+use crate::txn::Deadline;
 use crate::{Client, KeyRange, Snapshot};
 
 /// What a pair takes in a response beside its key and value.
@@ -54,7 +54,7 @@ impl Excerpt {
         let reader = Reader {
             collection,
             client: match snapshot {
-                Some(_) => Budget::new(&collection.client).caller(),
+                Some(_) => Deadline::new(&collection.client).caller(),
                 None => collection.client.clone(),
             },
             start,

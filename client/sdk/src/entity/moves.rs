@@ -19,7 +19,7 @@ use crate::error::{End, Failure};
 use crate::proto::EntityWrite;
 use crate::proto::action::Act;
 use crate::setback::Refusal;
-use crate::txn::{Attempt, Budget, Terms, recorded_outcome};
+use crate::txn::{Attempt, Deadline, Terms, recorded_outcome};
 use crate::{Expiry, seeded_bug};
 
 /// The result of a move.
@@ -202,7 +202,7 @@ impl Entity {
     fn relocate(&self, wanted: Move) -> BoxFuture<'_, Result<Moved, EntityError>> {
         Box::pin(async move {
             let (guess, passive) = (self.guess().await?, self.passive());
-            let patience = Budget::new(&passive.client.with_deadline(self.client.deadline() / 2));
+            let patience = Deadline::new(&passive.client.with_deadline(self.client.deadline() / 2));
             let is_too_large = |failure: &Failure| {
                 matches!(
                     failure.end,
@@ -261,10 +261,10 @@ impl Entity {
             let marker = self.marker(slot).key;
             // A concurrent move locks the marker to keep new request ids out of the slot.
             attempt.stored(marker.clone()).await?;
-            let budget = attempt
-                .budget
+            let deadline = attempt
+                .deadline
                 .marked(Terms::owned_by(&marker, id.clone()).mark.unwrap_or_default());
-            if let Some(first) = recorded_outcome(&budget, id.clone(), &marker).await? {
+            if let Some(first) = recorded_outcome(&deadline, id.clone(), &marker).await? {
                 let moved = if first.succeeded {
                     Moved::Done
                 } else {
@@ -297,7 +297,7 @@ impl Entity {
         let state = wanted.state.unwrap_or(old.state);
         let new = Locator { slot, away, state };
         if new.away.is_some() && new.away != old.away {
-            self.reserve_shard(&attempt.budget, slot).await?;
+            self.reserve_shard(&attempt.deadline, slot).await?;
         }
         if new != old {
             attempt.write(Act::Put(Expiry::Never.put(self.locator_key(), new.encode())));

@@ -16,13 +16,13 @@ use crate::retry::Backoff;
 use crate::seam::within;
 use crate::setback::Refusal;
 use crate::transport::describe;
-use crate::txn::Budget;
+use crate::txn::Deadline;
 
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 impl Entity {
     /// Refused as too large if the cluster has no shard to spare. Repeating it does no harm.
-    pub(super) async fn reserve_shard(&self, budget: &Budget, slot: u32) -> Result<(), Failure> {
+    pub(super) async fn reserve_shard(&self, deadline: &Deadline, slot: u32) -> Result<(), Failure> {
         let (cluster, config) = (&self.client.cluster, self.client.config());
         let request = ReserveShardRequest {
             collection: self.collection().to_owned(),
@@ -37,12 +37,12 @@ impl Entity {
         hosts.sort_by_key(|host| host.zone != zone);
         let (mut backoff, mut attempts) = (Backoff::new(self.client.shared()), 0);
         let mut cause = "no host has answered".to_owned();
-        while !budget.left().is_zero() && !hosts.is_empty() {
+        while !deadline.left().is_zero() && !hosts.is_empty() {
             let address = &hosts[attempts as usize % hosts.len()].address;
             attempts += 1;
             if let Ok(link) = cluster.pool.link(address) {
                 let mut host = KvClient::new(link.channel());
-                let limit = budget.left().min(2 * config.retry.attempt_timeout);
+                let limit = deadline.left().min(2 * config.retry.attempt_timeout);
                 match within(
                     &config.clock,
                     limit,
@@ -63,7 +63,7 @@ impl Entity {
                     Err(_) => {}
                 }
             }
-            budget.sleep(backoff.next().min(budget.left())).await;
+            deadline.sleep(backoff.next().min(deadline.left())).await;
         }
         Err(Failure {
             end: End::Deadline,
@@ -72,20 +72,20 @@ impl Entity {
         })
     }
 
-    /// Has the cluster look at a committed locator, and waits for the shard until the budget ends. No failure undoes the move.
-    pub(super) async fn await_shard(&self, budget: &Budget, listed: Locator) {
+    /// Has the cluster look at a committed locator, and waits for the shard until the deadline. No failure undoes the move.
+    pub(super) async fn await_shard(&self, deadline: &Deadline, listed: Locator) {
         // Whether the shard is on its way; `None` until the cluster knows where to.
         let progress = || {
             let route = self.client.cluster.directory.find(self.collection())?;
             let own = route.own_shard(self.id())?;
             (own.slot == listed.slot && own.region_slot == listed.region_slot()).then_some(own.on_its_way)
         };
-        if progress().is_none() && self.reserve_shard(budget, listed.slot).await.is_err() {
+        if progress().is_none() && self.reserve_shard(deadline, listed.slot).await.is_err() {
             return;
         }
-        while progress() != Some(false) && budget.left() > POLL_PAUSE {
-            budget.sleep(POLL_PAUSE).await;
-            drop(budget.caller().refresh_map().await);
+        while progress() != Some(false) && deadline.left() > POLL_PAUSE {
+            deadline.sleep(POLL_PAUSE).await;
+            drop(deadline.caller().refresh_map().await);
         }
     }
 }

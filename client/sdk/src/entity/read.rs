@@ -13,7 +13,7 @@ use crate::paging::Order;
 use crate::proto::{Get, KeyValue, Scan, ScanResult, reply};
 use crate::request::Operation;
 use crate::retry::Backoff;
-use crate::txn::Budget;
+use crate::txn::Deadline;
 use crate::{Client, KeyRange, seeded_bug};
 
 /// A key of an entity.
@@ -179,12 +179,15 @@ impl Entity {
     }
 
     async fn read(&self, operation: impl Fn(Marker) -> Operation) -> Result<Located, EntityError> {
-        let (budget, guess) = (Budget::new(&self.client), self.checked(self.guess().await?).await);
+        let (deadline, guess) = (
+            Deadline::new(&self.client),
+            self.checked(self.guess().await?).await,
+        );
         let found = match self
             .read_at(&self.client, Some(guess), guess.best(), &operation)
             .await
         {
-            Ok(None) => Box::pin(self.search(&budget, guess, &operation)).await,
+            Ok(None) => Box::pin(self.search(&deadline, guess, &operation)).await,
             Ok(Some(found)) => Ok(Ok(found)),
             Err(failure) => Err(failure),
         };
@@ -195,15 +198,15 @@ impl Entity {
     /// Continues after the best guess was wrong.
     async fn search(
         &self,
-        budget: &Budget,
+        deadline: &Deadline,
         guess: Guess,
         operation: &impl Fn(Marker) -> Operation,
     ) -> Result<Located, Failure> {
         let (mut backoff, mut attempts) = (Backoff::new(self.client.shared()), 0);
         // A replica that lags behind a move would give the same answer again, so retries avoid it.
         let reader = |attempts| match attempts {
-            0 => self.client.with_deadline(budget.left()),
-            _ => budget.caller(),
+            0 => self.client.with_deadline(deadline.left()),
+            _ => deadline.caller(),
         };
         if guess.cached.is_some()
             && let Some(found) = self
@@ -212,7 +215,7 @@ impl Entity {
         {
             return Ok(Ok(found));
         }
-        while !budget.left().is_zero() {
+        while !deadline.left().is_zero() {
             let (listed, revision) = self.listed_slot(&reader(attempts), attempts == 0).await?;
             let Some(slot) = listed else {
                 return Ok(Err(revision));
@@ -223,9 +226,9 @@ impl Entity {
             attempts += 1;
             // The first miss may have followed a hint.
             if attempts > 1 {
-                self.check_stored(budget).await?;
+                self.check_stored(deadline).await?;
             }
-            budget.sleep(backoff.next().min(budget.left())).await;
+            deadline.sleep(backoff.next().min(deadline.left())).await;
         }
         let cause = "the entity was not in the slot that its locator named".to_owned();
         Err(Failure {

@@ -19,7 +19,7 @@ use crate::proto::action::Act;
 use crate::proto::{Delete, EntityWrite, Get, KeyValue, reply};
 use crate::request::Operation;
 use crate::setback::Refusal;
-use crate::txn::{Attempt, Budget, Contender, Retries, Terms};
+use crate::txn::{Attempt, Contender, Deadline, Retries, Terms};
 use crate::{Expiry, KeyRange, ReadMode};
 
 const ENTITIES_PER_PAGE: usize = 1_000;
@@ -171,7 +171,7 @@ impl Collection {
     ) -> BoxFuture<'_, Result<Option<(String, Mismatch)>, EntityError>> {
         Box::pin(async move {
             let entity = self.entity(&id)?.passive();
-            let mut retries = Retries::new(Budget::new(&entity.client), Contender::Racing);
+            let mut retries = Retries::new(Deadline::new(&entity.client), Contender::Racing);
             let judging = async {
                 loop {
                     let attempt = retries.begin().await?;
@@ -191,15 +191,15 @@ impl Collection {
 
 impl Entity {
     /// For a caller that has missed the entity where its locator led: refuses if no move explains that.
-    pub(super) fn check_stored<'f>(&'f self, budget: &'f Budget) -> BoxFuture<'f, Result<(), Failure>> {
+    pub(super) fn check_stored<'f>(&'f self, deadline: &'f Deadline) -> BoxFuture<'f, Result<(), Failure>> {
         Box::pin(async move {
-            let listed = confirmed_pair(budget, self.locator_key()).await?;
+            let listed = confirmed_pair(deadline, self.locator_key()).await?;
             let Some(locator) = listed.as_ref().and_then(Locator::live) else {
                 return Ok(());
             };
             let marker = self.marker(locator.slot).key;
-            if confirmed_pair(budget, marker).await?.is_some()
-                || confirmed_pair(budget, self.locator_key()).await? != listed
+            if confirmed_pair(deadline, marker).await?.is_some()
+                || confirmed_pair(deadline, self.locator_key()).await? != listed
             {
                 return Ok(());
             }
@@ -260,8 +260,8 @@ impl Entity {
     }
 }
 
-async fn confirmed_pair(budget: &Budget, key: Bytes) -> Result<Option<KeyValue>, Failure> {
-    let mut client = budget.caller().with_read_mode(ReadMode::Index);
+async fn confirmed_pair(deadline: &Deadline, key: Bytes) -> Result<Option<KeyValue>, Failure> {
+    let mut client = deadline.caller().with_read_mode(ReadMode::Index);
     client.is_unconfirmed = false;
     let answer = client
         .call(Operation::Get(Get { key, revision: 0 }))

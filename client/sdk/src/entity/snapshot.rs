@@ -2,7 +2,7 @@
 
 use super::layout::Locator;
 use super::{Entity, EntityError};
-use crate::txn::Budget;
+use crate::txn::Deadline;
 use crate::{KeyRange, ReadError, Snapshot};
 
 impl Entity {
@@ -17,8 +17,8 @@ impl Entity {
     ) -> Result<Option<(Snapshot, KeyRange)>, EntityError> {
         range.check_order().map_err(ReadError::from)?;
         self.client.known_collection(self.collection()).await?;
-        let (budget, mut attempts) = (Budget::new(&self.client), 0);
-        while !budget.left().is_zero() {
+        let (deadline, mut attempts) = (Deadline::new(&self.client), 0);
+        while !deadline.left().is_zero() {
             let found = self.client.get(self.locator_key()).await?;
             let Some(locator) = found.pair.as_ref().and_then(Locator::live) else {
                 return Ok(None);
@@ -29,7 +29,7 @@ impl Entity {
                 return Ok(Some((snapshot, marker.stored_range(&range.start, &range.end))));
             }
             attempts += 1;
-            let checked = self.check_stored(&budget).await;
+            let checked = self.check_stored(&deadline).await;
             checked.map_err(|failure| self.client.read_failed(failure))?;
         }
         let cause = "the entity was never in the slot that its locator named".to_owned();

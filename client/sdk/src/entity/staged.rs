@@ -23,7 +23,7 @@ use crate::proto::{
 use crate::request::Operation;
 use crate::seam::within;
 use crate::setback::Refusal;
-use crate::txn::Budget;
+use crate::txn::Deadline;
 use crate::{Client, Expiry, KeyRange, ReadMode, WatchError, WatchFrom, WatchOptions, seeded_bug};
 
 /// With their stored keys. Both leave a shard's own limits room for the writes during the copy.
@@ -115,8 +115,11 @@ impl StagedCopy {
         })
     }
 
-    /// Call it once the source is locked. Returns the budget for the commit, and the state of the source that it brings.
-    pub(crate) fn complete(mut self, budget: &Budget) -> BoxFuture<'_, Result<(Budget, ReadSpan), Failure>> {
+    /// Call it once the source is locked. Returns the deadline for the commit, and the state of the source that it brings.
+    pub(crate) fn complete(
+        mut self,
+        deadline: &Deadline,
+    ) -> BoxFuture<'_, Result<(Deadline, ReadSpan), Failure>> {
         Box::pin(async move {
             self.catch_up().await?;
             self.send_all_but(TAIL_BYTES_MAX).await?;
@@ -128,10 +131,15 @@ impl StagedCopy {
             };
             let mark = EntityWrite {
                 staged: Some(staged),
-                ..budget.client.entity_write.as_deref().cloned().unwrap_or_default()
+                ..deadline
+                    .client
+                    .entity_write
+                    .as_deref()
+                    .cloned()
+                    .unwrap_or_default()
             };
             let revision = self.revision;
-            Ok((budget.marked(mark), ReadSpan { start, end, revision }))
+            Ok((deadline.marked(mark), ReadSpan { start, end, revision }))
         })
     }
 
@@ -140,14 +148,15 @@ impl StagedCopy {
         if self.chunks == 0 {
             return;
         }
-        let (budget, KeyRange { start, end }) = (self.client.cleanup_budget(), KeyRange::prefix(self.prefix));
+        let (deadline, KeyRange { start, end }) =
+            (self.client.cleanup_deadline(), KeyRange::prefix(self.prefix));
         let act = Some(Act::DeleteRange(DeleteRange { start, end }));
         let deletion = Operation::Mutation(mutation::Op::Transaction(Transaction {
             then: vec![Action { act }],
             ..Transaction::default()
         }));
         self.client
-            .detach(Box::pin(async move { budget.send(deletion).await.map(drop) }));
+            .detach(Box::pin(async move { deadline.send(deletion).await.map(drop) }));
     }
 
     fn keys(&self) -> KeyRange {
@@ -182,7 +191,7 @@ impl StagedCopy {
 
     /// A pair of version 0 is a deletion.
     async fn append(&mut self, pairs: Vec<KeyValue>) -> Result<(), Failure> {
-        for (pair, mut put) in with_ttls(&Budget::new(&self.client), pairs).await? {
+        for (pair, mut put) in with_ttls(&Deadline::new(&self.client), pairs).await? {
             put.key = own_key(&pair.key);
             let act = Some(match pair.version {
                 0 => Act::Delete(Delete {
@@ -210,7 +219,7 @@ impl StagedCopy {
             puts.push(async move {
                 client.config().clock.sleep(delay).await;
                 let put = Operation::Mutation(mutation::Op::Put(put));
-                Budget::new(client).send(put).await.map_err(unmoved)
+                Deadline::new(client).send(put).await.map_err(unmoved)
             });
             (self.chunks, delay) = (self.chunks + 1, delay + CHUNK_INTERVAL);
         }
@@ -230,7 +239,7 @@ pub(super) async fn size_of(client: &Client, marker: &Marker) -> Result<(Validat
         with_size: true,
         ..Validate::default()
     });
-    let answer = Budget::new(client).send(request).await?;
+    let answer = Deadline::new(client).send(request).await?;
     match answer.result {
         reply::Result::Validate(size) => Ok((size, answer.revision)),
         _ => Err(misread()),

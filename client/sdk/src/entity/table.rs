@@ -17,7 +17,7 @@ use super::layout::{self, Marker, marker_of, own_key};
 use super::{Collection, EntityError, Pair};
 use crate::paging::Page;
 use crate::proto::KeyValue;
-use crate::txn::{Budget, single};
+use crate::txn::{Deadline, single};
 use crate::{KeyRange, ReadError, Snapshot, SnapshotToken};
 
 /// Pairs that are merged before other tasks get a turn.
@@ -186,7 +186,7 @@ impl Collection {
         let whole = marker.whole();
         let is_own = |page: &&Page| page.covered.start < whole.end && whole.start < page.covered.end;
         let first_read = pages.iter().filter(is_own).map(|page| page.revision).min();
-        let scan = Budget::new(&self.entity(id)?.passive().client)
+        let scan = Deadline::new(&self.entity(id)?.passive().client)
             .caller()
             .scan_keys(single(&marker.key), 1);
         let created = scan.collect().await?.first().map(|pair| pair.create_revision);

@@ -7,7 +7,7 @@ use super::{Entity, EntityError, carry_request_ids};
 use crate::error::Failure;
 use crate::proto::action::Act;
 use crate::proto::{Delete, EntityWrite};
-use crate::txn::{Budget, Contender, Retries, Terms};
+use crate::txn::{Contender, Deadline, Retries, Terms};
 
 impl Entity {
     /// For hosts: deletes the tombstone, unless it leads retries to request ids. Returns whether there is none.
@@ -20,7 +20,7 @@ impl Entity {
     }
 
     async fn commit_drop(&self) -> Result<bool, Failure> {
-        let mut retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
+        let mut retries = Retries::new(Deadline::new(&self.client), Contender::Queuing);
         loop {
             let attempt = retries.begin().await?;
             let locator = attempt.stored(self.locator_key()).await?;
@@ -50,8 +50,8 @@ impl Entity {
 
     async fn has_request_ids(&self, slot: u32) -> Result<bool, Failure> {
         let keys = self.marker(slot).stored_range(b"", b"");
-        let budget = carry_request_ids(&Budget::new(&self.client), keys).await?;
-        let mark = budget.client.entity_write.as_deref();
+        let deadline = carry_request_ids(&Deadline::new(&self.client), keys).await?;
+        let mark = deadline.client.entity_write.as_deref();
         Ok(mark.is_some_and(|mark| !mark.request_ids.is_empty()))
     }
 }

@@ -12,7 +12,7 @@ use super::Entity;
 use super::layout::Locator;
 use super::resume_token::Position;
 use crate::proto::KeyValue;
-use crate::txn::Budget;
+use crate::txn::Deadline;
 use crate::{Client, ReadError, seeded_bug};
 
 const VERSIONS_PER_PAGE: u32 = 1_000;
@@ -31,9 +31,9 @@ impl Entity {
         end: u64,
     ) -> BoxFuture<'_, Result<Option<Position>, ReadError>> {
         Box::pin(async move {
-            let (budget, mut attempts) = (Budget::new(&self.client), 0);
-            while !budget.left().is_zero() {
-                let client = budget.caller();
+            let (deadline, mut attempts) = (Deadline::new(&self.client), 0);
+            while !deadline.left().is_zero() {
+                let client = deadline.caller();
                 let locators = versions(&client, self.locator_key()).await?;
                 let found = self.trace(&client, &locators, slot, end).await?;
                 let newest = client.history(self.locator_key(), 1, None).await?.versions;

@@ -58,7 +58,7 @@ struct Place {
 impl Tx {
     /// Finds an entity, which need not exist, for use in this attempt.
     pub async fn entity(&self, entity: &Entity) -> Result<TxEntity, TxError> {
-        let entity = entity.through(&self.0.budget.caller());
+        let entity = entity.through(&self.0.deadline.caller());
         let own = entity.guess().await?.own;
         Ok(self
             .0
@@ -211,7 +211,7 @@ impl TxEntity {
         Box::pin(async move {
             let (found, lacks_marker) = Self::find(attempt, entity, own).await?;
             if lacks_marker {
-                entity.check_stored(&attempt.budget).await?;
+                entity.check_stored(&attempt.deadline).await?;
             }
             Ok(found)
         })

@@ -11,7 +11,7 @@ use super::staged::size_of;
 use super::stay::{Stay, Step};
 use super::{Entity, EntityError, Page, Pair};
 use crate::proto::Scan;
-use crate::txn::Budget;
+use crate::txn::Deadline;
 use crate::{KeyRange, ReadError};
 
 const STATE_BYTES_MAX: usize = 48 << 20;
@@ -52,7 +52,7 @@ impl Entity {
     /// Watches an entity of at most 48 MiB, which need not exist. [`changes`](Self::changes) has no such limit.
     pub async fn watch(&self) -> Result<EntityWatch, EntityError> {
         // A stale read could deliver a state from before earlier updates.
-        let entity = self.through(&Budget::new(&self.client).caller());
+        let entity = self.through(&Deadline::new(&self.client).caller());
         let mut watcher = Watcher {
             entity,
             stay: None,

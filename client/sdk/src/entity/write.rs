@@ -16,7 +16,7 @@ use crate::error::{End, Failure};
 use crate::proto::action::Act;
 use crate::proto::{Delete, EntityWrite, MutationResult, mutation, reply};
 use crate::request::Operation;
-use crate::txn::{Budget, Contender, Retries, Terms};
+use crate::txn::{Contender, Deadline, Retries, Terms};
 use crate::{Action, ActionResult, Client, Expiry, KeyRange, seeded_bug};
 
 impl Client {
@@ -139,10 +139,13 @@ impl Entity {
             }
         };
         check_act(&act)?;
-        let (budget, guess) = (Budget::new(&self.client), self.checked(self.guess().await?).await);
+        let (deadline, guess) = (
+            Deadline::new(&self.client),
+            self.checked(self.guess().await?).await,
+        );
         let write = Write {
             entity: self,
-            budget,
+            deadline,
             guess,
             act,
             request_id,
@@ -179,7 +182,7 @@ impl Entity {
     /// Returns whether the entity existed before.
     fn change(&self, change: fn(&TxEntity), request_id: Bytes) -> BoxFuture<'_, Result<bool, EntityError>> {
         Box::pin(async move {
-            let mut retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
+            let mut retries = Retries::new(Deadline::new(&self.client), Contender::Queuing);
             let own = self.guess().await?.own;
             let changing = async {
                 loop {
@@ -206,7 +209,7 @@ impl Entity {
 /// A put or delete under way.
 struct Write<'a> {
     entity: &'a Entity,
-    budget: Budget,
+    deadline: Deadline,
     guess: Guess,
     act: Act,
     request_id: Bytes,
@@ -225,7 +228,7 @@ impl Write<'_> {
 
     fn look_up_or_create(&self) -> BoxFuture<'_, Result<(u32, MutationResult), Failure>> {
         Box::pin(async move {
-            let mut retries = Retries::new(self.budget.clone(), Contender::Racing);
+            let mut retries = Retries::new(self.deadline.clone(), Contender::Racing);
             loop {
                 let attempt = retries.begin().await?;
                 let entity = TxEntity::look_up(&attempt, self.entity, self.guess.own).await?;
@@ -234,7 +237,7 @@ impl Write<'_> {
                     if let Some(result) = self.send_to(slot).await? {
                         return Ok((slot, result));
                     }
-                    self.entity.check_stored(&self.budget).await?;
+                    self.entity.check_stored(&self.deadline).await?;
                     continue;
                 }
                 entity.write(self.act.clone());
@@ -265,8 +268,8 @@ impl Write<'_> {
         if !(self.guess.cached == Some(slot) && seeded_bug::is_on("B86")) {
             mark.markers = vec![marker.key];
         }
-        let budget = self.budget.marked(mark);
-        match budget
+        let deadline = self.deadline.marked(mark);
+        match deadline
             .send_as(Operation::Mutation(op), self.request_id.clone())
             .await?
             .result

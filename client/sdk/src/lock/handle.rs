@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::contend::Contender;
 use super::{Leader, LockError, LockGuard, Observer};
 use crate::proto::{mutation, reply};
-use crate::txn::{Budget, recorded_outcome};
+use crate::txn::{Deadline, recorded_outcome};
 use crate::{Action, Client, Compare, MutationError, Property, ReadMode, Relation, Transaction, Tx, TxError};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
@@ -175,7 +175,7 @@ impl Lock {
             if request_id.is_empty() {
                 return Ok(false);
             }
-            let first = recorded_outcome(&Budget::new(&self.client), request_id, &self.name).await;
+            let first = recorded_outcome(&Deadline::new(&self.client), request_id, &self.name).await;
             return Ok(first.map_err(MutationError::from)?.is_some_and(|it| it.succeeded));
         };
         let guarded = Transaction::new()

@@ -5,8 +5,8 @@
 
 use futures_util::future::BoxFuture;
 
-use super::budget::Budget;
 use super::cut::{Cut, Gates, UNKNOWN, pass};
+use super::deadline::Deadline;
 use super::spans::RangeMap;
 use crate::client::Client;
 use crate::error::ReadError;
@@ -35,7 +35,7 @@ impl Client {
     ) -> BoxFuture<'a, Result<AvailableCut, ReadError>> {
         Box::pin(async move {
             let mut gates = Gates::without(self, keys, lost);
-            let cut = gates.cut(&Budget::new(self), Hold::Nothing).await;
+            let cut = gates.cut(&Deadline::new(self), Hold::Nothing).await;
             Ok(AvailableCut {
                 cut: cut.map_err(|failure| self.failed(failure))?,
                 undecided: std::mem::take(&mut gates.undecided),
@@ -50,7 +50,7 @@ impl Client {
         Box::pin(async move {
             range.check_order()?;
             let reads = RangeMap::from_iter([(range, UNKNOWN)]);
-            let found = pass(&Budget::new(self), &reads, 0, Hold::Nothing).await;
+            let found = pass(&Deadline::new(self), &reads, 0, Hold::Nothing).await;
             let found = found.map_err(|failure| self.failed(failure))?;
             let first = found.revisions.iter().next().map(|(_, revision)| *revision);
             Ok(first.filter(|revision| *revision != UNKNOWN))

@@ -9,8 +9,8 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
-use super::budget::Budget;
 use super::commit::step;
+use super::deadline::Deadline;
 use super::revisions::{Applied, Wait};
 use super::spans::rest_from;
 use crate::client::{Client, misread};
@@ -49,10 +49,10 @@ impl<'a> Prepared<'a> {
     /// The transaction has committed. The receiver fails if the resolves are left to the hosts.
     pub(super) fn finish(mut self, wait: Wait) -> oneshot::Receiver<Applied> {
         let (sender, applied) = oneshot::channel();
-        let job = self.take().map(|(budget, id, ranges)| -> Job {
+        let job = self.take().map(|(deadline, id, ranges)| -> Job {
             Box::pin(async move {
-                drop(sender.send(apply_all(&budget, &id, ranges, wait).await?));
-                forget(&budget, &id).await
+                drop(sender.send(apply_all(&deadline, &id, ranges, wait).await?));
+                forget(&deadline, &id).await
             })
         });
         self.start(job);
@@ -74,17 +74,17 @@ impl<'a> Prepared<'a> {
     }
 
     fn abort_job(&mut self) -> Option<Job> {
-        let (budget, id, ranges) = self.take()?;
+        let (deadline, id, ranges) = self.take()?;
         Some(Box::pin(async move {
-            resolve_all(&budget, &id, ranges, StepStatus::Aborted, Wait::Commit)
+            resolve_all(&deadline, &id, ranges, StepStatus::Aborted, Wait::Commit)
                 .await
                 .map(drop)
         }))
     }
 
-    fn take(&mut self) -> Option<(Budget, TxnId, Vec<KeyRange>)> {
+    fn take(&mut self) -> Option<(Deadline, TxnId, Vec<KeyRange>)> {
         let ranges = Some(std::mem::take(&mut self.ranges)).filter(|ranges| !ranges.is_empty())?;
-        Some((self.client.cleanup_budget(), self.id.clone(), ranges))
+        Some((self.client.cleanup_deadline(), self.id.clone(), ranges))
     }
 }
 
@@ -108,14 +108,14 @@ impl Client {
     /// For hosts: decides an abandoned transaction, and resolves what it has prepared in `range`.
     pub fn recover_part(&self, id: TxnId, range: KeyRange) -> BoxFuture<'_, Result<(), MutationError>> {
         Box::pin(async move {
-            let budget = Budget::new(self);
-            match budget
+            let deadline = Deadline::new(self);
+            match deadline
                 .send(step(&id, &id.anchor, 0, Kind::Decide(Unit {})))
                 .await?
                 .result
             {
                 reply::Result::Step(decided) => {
-                    resolve(&budget, &id, range, decided.status(), Wait::Commit).await?;
+                    resolve(&deadline, &id, range, decided.status(), Wait::Commit).await?;
                     Ok(())
                 }
                 _ => Err(misread().into()),
@@ -130,14 +130,14 @@ impl Client {
         others: Vec<KeyRange>,
     ) -> BoxFuture<'_, Result<(), MutationError>> {
         Box::pin(async move {
-            let budget = Budget::new(self);
-            apply_all(&budget, &id, others, Wait::Commit).await?;
-            Ok(forget(&budget, &id).await?)
+            let deadline = Deadline::new(self);
+            apply_all(&deadline, &id, others, Wait::Commit).await?;
+            Ok(forget(&deadline, &id).await?)
         })
     }
 
-    pub(crate) fn cleanup_budget(&self) -> Budget {
-        Budget::new(&self.with_deadline(CLEANUP_DEADLINE))
+    pub(crate) fn cleanup_deadline(&self) -> Deadline {
+        Deadline::new(&self.with_deadline(CLEANUP_DEADLINE))
     }
 
     pub(crate) fn detach(&self, job: Job) {
@@ -157,7 +157,7 @@ impl Client {
 }
 
 async fn apply_all(
-    budget: &Budget,
+    deadline: &Deadline,
     id: &TxnId,
     mut others: Vec<KeyRange>,
     wait: Wait,
@@ -166,25 +166,25 @@ async fn apply_all(
     if seeded_bug::is_on("B55") {
         others.truncate(1);
     }
-    resolve_all(budget, id, others, StepStatus::Committed, wait).await
+    resolve_all(deadline, id, others, StepStatus::Committed, wait).await
 }
 
-async fn forget(budget: &Budget, id: &TxnId) -> Result<(), Failure> {
-    let now = budget.client.config().clock.now();
-    let now_ms = budget.client.shared().hints.latest_clock_ms(now).unwrap_or(0);
-    budget
+async fn forget(deadline: &Deadline, id: &TxnId) -> Result<(), Failure> {
+    let now = deadline.client.config().clock.now();
+    let now_ms = deadline.client.shared().hints.latest_clock_ms(now).unwrap_or(0);
+    deadline
         .sleep(Duration::from_millis(
             FORGET_INTERVAL_MS - now_ms % FORGET_INTERVAL_MS,
         ))
         .await;
-    budget
+    deadline
         .send(step(id, &id.anchor, 0, Kind::Forget(Unit {})))
         .await
         .map(drop)
 }
 
 async fn resolve_all(
-    budget: &Budget,
+    deadline: &Deadline,
     id: &TxnId,
     ranges: Vec<KeyRange>,
     outcome: StepStatus,
@@ -193,7 +193,7 @@ async fn resolve_all(
     let calls = Vec::from_iter(
         ranges
             .into_iter()
-            .map(|range| resolve(budget, id, range, outcome, wait)),
+            .map(|range| resolve(deadline, id, range, outcome, wait)),
     );
     let applied: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
     Ok(applied?.into_iter().flatten().collect())
@@ -201,7 +201,7 @@ async fn resolve_all(
 
 /// Resolves at every shard that holds a piece of the range by now.
 async fn resolve(
-    budget: &Budget,
+    deadline: &Deadline,
     id: &TxnId,
     range: KeyRange,
     outcome: StepStatus,
@@ -209,7 +209,7 @@ async fn resolve(
 ) -> Result<Applied, Failure> {
     let (mut rest, mut applied) = (Some(range), Applied::new());
     while let Some(range) = rest {
-        let answer = budget
+        let answer = deadline
             .send(step(
                 id,
                 &range.start,

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::budget::Budget;
 use super::cleanup::Prepared;
+use super::deadline::Deadline;
 use super::predict::Predictor;
 use super::renewal::Renewal;
 use super::revisions::{Revisions, Wait};
@@ -97,7 +97,7 @@ pub(super) fn commit(
     gate: u64,
 ) -> BoxFuture<'_, Result<Option<Committed>, Failure>> {
     Box::pin(async move {
-        let (budget, reads, mut writes) = (&attempt.budget, attempt.reads(), attempt.writes());
+        let (deadline, reads, mut writes) = (&attempt.deadline, attempt.reads(), attempt.writes());
         let (mut appends, pending_keys): (Vec<Put>, Vec<PendingKey>) = attempt.appends().into_iter().unzip();
         let mut done = Committed {
             revisions: Revisions::of_reads(&reads),
@@ -122,9 +122,9 @@ pub(super) fn commit(
         let mark = terms
             .mark
             .or_else(|| (!attempt.entities.is_empty()).then(EntityWrite::default));
-        let marked = mark.map(|mark| budget.marked(mark));
-        let budget = marked.as_ref().unwrap_or(budget);
-        let cluster = &budget.client.cluster;
+        let marked = mark.map(|mark| deadline.marked(mark));
+        let deadline = marked.as_ref().unwrap_or(deadline);
+        let cluster = &deadline.client.cluster;
         let table = cluster.routes.table();
         let mut id = TxnId {
             fence: cluster.coordinator.fence(table.shard_of(&anchor)),
@@ -159,12 +159,12 @@ pub(super) fn commit(
         let public_anchor = || public_anchor(cluster, table.shard_of(&anchor), &anchor, &parts);
         id.anchor = public_anchor();
         let mut renewal = Renewal::begin(cluster, &id, ranges.iter().map(|it| it.start.clone()).collect());
-        let mut prepared = Prepared::new(&budget.client, &id, ranges);
-        let preparing = prepare(budget, &id, gate, parts.values().collect(), &mut done);
+        let mut prepared = Prepared::new(&deadline.client, &id, ranges);
+        let preparing = prepare(deadline, &id, gate, parts.values().collect(), &mut done);
         let is_prepared = match renewal.during(preparing).await {
             // The caller may have lost the right to that key, and still have it to its own.
             Err(failure) if matches!(failure.end, End::Refused(Refusal::Denied)) && id.anchor != anchor => {
-                drop(Box::pin(budget.caller().refresh_map()).await);
+                drop(Box::pin(deadline.caller().refresh_map()).await);
                 if public_anchor() == id.anchor {
                     return Err(failure);
                 }
@@ -174,7 +174,7 @@ pub(super) fn commit(
         };
         let mut staged = None;
         if let Some(copy) = terms.staged.filter(|_| is_prepared) {
-            let (marked, read) = renewal.during(copy.complete(budget)).await?;
+            let (marked, read) = renewal.during(copy.complete(deadline)).await?;
             // There the source is not locked.
             if table.shard_of(&read.start).id == table.shard_of(&id.anchor).id {
                 let at = own.reads.partition_point(|other| other.start < read.start);
@@ -182,16 +182,16 @@ pub(super) fn commit(
             }
             staged = Some(marked);
         }
-        let budget = staged.as_ref().unwrap_or(budget);
-        let budget = &match terms.moved_from.filter(|_| is_prepared) {
+        let deadline = staged.as_ref().unwrap_or(deadline);
+        let deadline = &match terms.moved_from.filter(|_| is_prepared) {
             Some(source) => {
                 renewal
-                    .during(Box::pin(carry_request_ids(budget, source)))
+                    .during(Box::pin(carry_request_ids(deadline, source)))
                     .await?
             }
-            None => budget.after_progress(),
+            None => deadline.after_progress(),
         };
-        if !is_prepared || budget.left().is_zero() {
+        if !is_prepared || deadline.left().is_zero() {
             prepared.abort();
             return Ok(None);
         }
@@ -202,7 +202,7 @@ pub(super) fn commit(
         });
         // Seeded bug B54: the client aborts while its commit is open.
         prepared.may_abort = seeded_bug::is_on("B54");
-        let committing = budget.send_as(step(&id, &anchor, gate, kind), request_id);
+        let committing = deadline.send_as(step(&id, &anchor, gate, kind), request_id);
         let answer = match renewal.during(committing).await {
             Ok(answer) => answer,
             Err(failure) => {
@@ -217,7 +217,7 @@ pub(super) fn commit(
                 done.add(&own, result);
                 done.revisions.note_commit(anchor.clone(), own, answer.revision);
                 drop(renewal);
-                let keys = keys_of(budget, appends, done.append_number).await?;
+                let keys = keys_of(deadline, appends, done.append_number).await?;
                 for (pending, key) in pending_keys.iter().zip(&keys) {
                     pending.set(key);
                 }
@@ -249,7 +249,7 @@ fn public_anchor(cluster: &Cluster, shard: &Shard, key: &Bytes, others: &BTreeMa
 
 /// Whether all parts are prepared.
 async fn prepare(
-    budget: &Budget,
+    deadline: &Deadline,
     id: &TxnId,
     gate: u64,
     parts: Vec<&TxnPart>,
@@ -257,7 +257,7 @@ async fn prepare(
 ) -> Result<bool, Failure> {
     let calls = parts
         .iter()
-        .map(|&part| budget.send(step(id, &hull(part).start, gate, Kind::Prepare(part.clone()))));
+        .map(|&part| deadline.send(step(id, &hull(part).start, gate, Kind::Prepare(part.clone()))));
     let calls = Vec::from_iter(calls);
     for (answer, part) in join_all(calls).await.into_iter().zip(parts) {
         if let Ok(answer) = &answer {
@@ -267,7 +267,7 @@ async fn prepare(
             Ok(reply::Result::Transaction(result)) => done.add(part, result),
             Err(failure) if !failure.is_outcome_unknown() => return Err(failure),
             // Whatever became of a prepare, nothing takes effect without the commit.
-            Err(failure) if budget.left().is_zero() => {
+            Err(failure) if deadline.left().is_zero() => {
                 return Err(Failure {
                     end: End::Deadline,
                     ..failure
@@ -362,12 +362,12 @@ impl Committed {
     /// The keys of the `appends` that were committed, by this request or by an earlier copy.
     pub(crate) async fn take_keys(
         &mut self,
-        budget: &Budget,
+        deadline: &Deadline,
         appends: Vec<Put>,
     ) -> Result<Vec<Bytes>, Failure> {
         match self.appended_keys.take() {
             Some(keys) => Ok(keys),
-            None => keys_of(budget, appends, self.append_number).await,
+            None => keys_of(deadline, appends, self.append_number).await,
         }
     }
 

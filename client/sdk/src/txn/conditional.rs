@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join, try_join_all};
 
-use super::budget::Budget;
 use super::commit::{Committed, SHARDS_MAX, Terms, anchor_in, cancel};
+use super::deadline::Deadline;
 use super::queue::{Footprint, check_rights};
 use super::revisions::{Executed, Revisions, Wait};
 use super::run::{Contender, Retries};
@@ -54,45 +54,45 @@ impl Client {
         Box::pin(async move {
             check_ranges(&transaction)?;
             append::prepare(&mut transaction, &request_id)?;
-            let budget = Budget::new(self);
+            let deadline = Deadline::new(self);
             if !transaction.compares.iter().any(is_range) && !transaction.has_client_scans() {
                 let whole = Operation::Mutation(mutation::Op::Transaction(transaction.clone()));
-                let answer = budget.send_as(whole, request_id.clone()).await?;
+                let answer = deadline.send_as(whole, request_id.clone()).await?;
                 match answer.result {
                     reply::Result::Transaction(mut result) => {
                         let appends = append::taken_appends(&transaction, result.succeeded);
-                        append::add_keys(&budget, appends, &mut result).await?;
+                        append::add_keys(&deadline, appends, &mut result).await?;
                         return Ok(Executed::in_one_shard(answer.revision, result));
                     }
                     reply::Result::Step(_) => {}
                     _ => return Err(Failure::misanswered()),
                 }
             }
-            over_shards(&budget, &transaction, request_id, wait).await
+            over_shards(&deadline, &transaction, request_id, wait).await
         })
     }
 }
 
 fn over_shards<'f>(
-    budget: &'f Budget,
+    deadline: &'f Deadline,
     transaction: &'f Transaction,
     request_id: Bytes,
     wait: Wait,
 ) -> BoxFuture<'f, Result<Executed, Failure>> {
     Box::pin(async move {
         let plan = Plan::new(transaction, request_id, wait)?;
-        let (mut done, read) = match plan.commit(budget).await {
+        let (mut done, read) = match plan.commit(deadline).await {
             Ok(committed) => committed,
             Err(failure) => (
-                earlier_outcome(budget, plan.request.clone(), failure).await?,
+                earlier_outcome(deadline, plan.request.clone(), failure).await?,
                 Vec::new(),
             ),
         };
         let acts = plan.branch(done.succeeded);
         if wait == Wait::Revisions {
-            done.revisions.complete(budget, acts).await;
+            done.revisions.complete(deadline, acts).await;
         }
-        let result = plan.result(budget, &mut done, read).await?;
+        let result = plan.result(deadline, &mut done, read).await?;
         Ok(done.revisions.attach(result, acts, &plan.first_key))
     })
 }
@@ -168,7 +168,7 @@ impl<'a> Plan<'a> {
         unchecked: Option<Footprint>,
     ) -> BoxFuture<'f, Result<Evaluated, Failure>> {
         Box::pin(async move {
-            let permitted = check_rights(&attempt.budget, &self.first_key, unchecked.unwrap_or_default());
+            let permitted = check_rights(&attempt.deadline, &self.first_key, unchecked.unwrap_or_default());
             let compared = async { Ok(ranges_hold && all_hold(attempt, self.compares).await?) };
             let (succeeded, ()) = try_join(compared, permitted).await?;
             Ok((succeeded, evaluate(attempt, self.branch(succeeded)).await?))
@@ -178,13 +178,13 @@ impl<'a> Plan<'a> {
     /// Joins the results of the reads with those of the writes.
     pub(crate) async fn result(
         &self,
-        budget: &Budget,
+        deadline: &Deadline,
         done: &mut Committed,
         read: Vec<Option<Acted>>,
     ) -> Result<TransactionResult, Failure> {
         let acts = self.branch(done.succeeded);
         let appends = Vec::from_iter(acts.iter().filter_map(as_append).cloned());
-        let appended_keys = done.take_keys(budget, appends).await?;
+        let appended_keys = done.take_keys(deadline, appends).await?;
         let results = done.results.take().map(|written| {
             let results = acts
                 .iter()
@@ -202,15 +202,15 @@ impl<'a> Plan<'a> {
     }
 
     /// Retries until an attempt commits. Also returns the results of that attempt's reads.
-    async fn commit(&self, budget: &Budget) -> Result<(Committed, Vec<Option<Acted>>), Failure> {
+    async fn commit(&self, deadline: &Deadline) -> Result<(Committed, Vec<Option<Acted>>), Failure> {
         let Self {
             compares,
             then,
             otherwise,
             ..
         } = self;
-        let (ranges, mut has_changed) = (compared_ranges(budget, compares)?, false);
-        let mut retries = Retries::new(budget.clone(), contender(compares, then));
+        let (ranges, mut has_changed) = (compared_ranges(deadline, compares)?, false);
+        let mut retries = Retries::new(deadline.clone(), contender(compares, then));
         let may_write = then.iter().chain(otherwise).any(|act| written_by(act).is_some());
         let has_waited = may_write && retries.queue_if_busy(|| self.queued_keys()).await?;
         // Queues check the rights too.
@@ -280,13 +280,13 @@ fn contender(compares: &[Compare], then: &[Act]) -> Contender {
 
 /// Reads and prepares do not know the request id, and may refuse the retry of a request that was executed.
 pub(crate) fn earlier_outcome(
-    budget: &Budget,
+    deadline: &Deadline,
     request: Option<(Bytes, Bytes)>,
     failure: Failure,
 ) -> BoxFuture<'_, Result<Committed, Failure>> {
     Box::pin(async move {
         if let (Some((request_id, anchor)), End::Refused(_)) = (request, failure.end)
-            && let Ok(Some(done)) = recorded_outcome(budget, request_id, &anchor).await
+            && let Ok(Some(done)) = recorded_outcome(deadline, request_id, &anchor).await
         {
             return Ok(done);
         }
@@ -296,11 +296,11 @@ pub(crate) fn earlier_outcome(
 
 /// The outcome that the anchor's shard has recorded under a request id. The lookup records nothing.
 pub(crate) async fn recorded_outcome(
-    budget: &Budget,
+    deadline: &Deadline,
     request_id: Bytes,
     anchor: &Bytes,
 ) -> Result<Option<Committed>, Failure> {
-    let Answer { revision, result, .. } = budget.send_as(cancel(anchor), request_id).await?;
+    let Answer { revision, result, .. } = deadline.send_as(cancel(anchor), request_id).await?;
     Ok(match result {
         reply::Result::Step(found) if found.status() == StepStatus::Duplicate => Some(Committed {
             revisions: Revisions::of_duplicate(anchor, revision),

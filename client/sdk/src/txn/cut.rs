@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 
-use super::budget::Budget;
+use super::deadline::Deadline;
 use super::spans::{RangeMap, between, reads_by_shard};
 use crate::client::{Client, misread};
 use crate::dispatch::Answer;
@@ -146,14 +146,14 @@ impl Gates {
     }
 
     /// Takes a cut. The first two passes use `hold`, so idle ranges can have their cut without any gate.
-    pub(super) async fn cut(&mut self, budget: &Budget, mut hold: Hold) -> Result<Cut, Failure> {
+    pub(super) async fn cut(&mut self, deadline: &Deadline, mut hold: Hold) -> Result<Cut, Failure> {
         let (mut revisions, mut attempts, mut drains) = (self.ranges.clone(), 0, 0);
         loop {
             let found = match hold {
                 Hold::Writes if self.timed_closings_left > 0 => {
-                    self.close_and_confirm(budget, &revisions).await?
+                    self.close_and_confirm(deadline, &revisions).await?
                 }
-                _ => self.set(budget, &revisions, hold, Pace::AtOnce).await?,
+                _ => self.set(deadline, &revisions, hold, Pace::AtOnce).await?,
             };
             let is_locked = found.is_locked();
             self.append_floor = found.append_floor;
@@ -173,7 +173,7 @@ impl Gates {
                 false if attempts == 1 => (hold, 0),
                 false => (Hold::Writes, 0),
             };
-            if budget.left() <= pause {
+            if deadline.left() <= pause {
                 let cause =
                     "no consistent cut: keys kept changing, or stayed locked by a transaction".to_owned();
                 return Err(Failure {
@@ -183,30 +183,34 @@ impl Gates {
                 });
             }
             if !pause.is_zero() {
-                budget.sleep(pause).await;
+                deadline.sleep(pause).await;
             }
         }
     }
 
     /// Returns the last pass that it made.
-    async fn close_and_confirm(&mut self, budget: &Budget, reads: &RangeMap<u64>) -> Result<Pass, Failure> {
+    async fn close_and_confirm(
+        &mut self,
+        deadline: &Deadline,
+        reads: &RangeMap<u64>,
+    ) -> Result<Pass, Failure> {
         self.timed_closings_left -= 1;
-        if let Some(wrong) = seeded::close_and_confirm(self, budget, reads) {
+        if let Some(wrong) = seeded::close_and_confirm(self, deadline, reads) {
             return wrong.await;
         }
-        let closed = self.set(budget, reads, Hold::Writes, Pace::Timed).await?;
+        let closed = self.set(deadline, reads, Hold::Writes, Pace::Timed).await?;
         if closed.is_current || closed.is_locked() {
             return Ok(closed);
         }
         self.timed_closings_left = 0;
-        self.set(budget, &closed.revisions, Hold::Nothing, Pace::AtOnce)
+        self.set(deadline, &closed.revisions, Hold::Nothing, Pace::AtOnce)
             .await
     }
 
     /// One pass, which sets the gates.
     async fn set(
         &mut self,
-        budget: &Budget,
+        deadline: &Deadline,
         reads: &RangeMap<u64>,
         hold: Hold,
         pace: Pace,
@@ -216,7 +220,7 @@ impl Gates {
             Pace::Timed => delays(&self.round_trips),
         };
         self.may_be_closed |= hold != Hold::Nothing;
-        let found = delayed_pass(budget, reads, self.token, hold, &delays, &self.lost).await?;
+        let found = delayed_pass(deadline, reads, self.token, hold, &delays, &self.lost).await?;
         self.lost.told.extend(&found.locked);
         self.may_be_closed = hold != Hold::Nothing;
         let shortest = |(&shard, &took): (&u64, &Duration)| {
@@ -243,13 +247,13 @@ fn delays(round_trips: &ByShard) -> ByShard {
 impl Drop for Gates {
     fn drop(&mut self) {
         if self.may_be_closed {
-            let (budget, token, ranges) = (
-                self.client.cleanup_budget(),
+            let (deadline, token, ranges) = (
+                self.client.cleanup_deadline(),
                 self.token,
                 std::mem::take(&mut self.ranges),
             );
             self.client.detach(Box::pin(async move {
-                pass(&budget, &ranges, token, Hold::Nothing).await.map(drop)
+                pass(&deadline, &ranges, token, Hold::Nothing).await.map(drop)
             }));
         }
     }
@@ -257,23 +261,23 @@ impl Drop for Gates {
 
 /// Validates reads at all their shards, and sets the gates with this token.
 pub(super) async fn pass(
-    budget: &Budget,
+    deadline: &Deadline,
     reads: &RangeMap<u64>,
     gate: u64,
     hold: Hold,
 ) -> Result<Pass, Failure> {
-    delayed_pass(budget, reads, gate, hold, &ByShard::new(), &Lost::default()).await
+    delayed_pass(deadline, reads, gate, hold, &ByShard::new(), &Lost::default()).await
 }
 
 async fn delayed_pass(
-    budget: &Budget,
+    deadline: &Deadline,
     reads: &RangeMap<u64>,
     gate: u64,
     hold: Hold,
     delays: &ByShard,
     lost: &Lost,
 ) -> Result<Pass, Failure> {
-    let parts = reads_by_shard(&budget.client.cluster.routes.table(), reads);
+    let parts = reads_by_shard(&deadline.client.cluster.routes.table(), reads);
     let calls = Vec::from_iter(parts.iter().map(|(shard, part)| {
         let request = Validate {
             spans: part.reads.clone(),
@@ -285,7 +289,7 @@ async fn delayed_pass(
             },
             ..Validate::default()
         };
-        send_after(budget, delays.get(shard).copied(), request)
+        send_after(deadline, delays.get(shard).copied(), request)
     }));
     let mut pass = Pass {
         is_current: true,
@@ -329,16 +333,16 @@ async fn delayed_pass(
 
 /// Also returns how long the answer took.
 async fn send_after(
-    budget: &Budget,
+    deadline: &Deadline,
     delay: Option<Duration>,
     request: Validate,
 ) -> Result<(Answer, Duration), Failure> {
     if let Some(delay) = delay {
-        budget.sleep(delay.min(budget.left() / 2)).await;
+        deadline.sleep(delay.min(deadline.left() / 2)).await;
     }
-    let clock = &budget.client.config().clock;
+    let clock = &deadline.client.config().clock;
     let sent = clock.now();
-    let answer = budget.send(Operation::Validate(request)).await?;
+    let answer = deadline.send(Operation::Validate(request)).await?;
     Ok((answer, clock.now().saturating_sub(sent)))
 }
 

@@ -7,11 +7,11 @@
 //! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them. [`available`]: a cut without lost shards.
 
 mod available;
-mod budget;
 mod cleanup;
 mod commit;
 mod conditional;
 mod cut;
+mod deadline;
 mod error;
 mod function;
 mod keep;
@@ -30,9 +30,9 @@ mod tx;
 mod unchanged;
 
 pub use available::AvailableCut;
-pub(crate) use budget::Budget;
 pub(crate) use commit::{Committed, Coordinator, Terms, anchor_in, cancel};
 pub(crate) use conditional::{Plan, check_range, earlier_outcome, recorded_outcome};
+pub(crate) use deadline::Deadline;
 pub use error::TxError;
 pub(crate) use function::refuse_within_function;
 pub(crate) use keep::Keeper;

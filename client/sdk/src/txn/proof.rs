@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
-use super::budget::Budget;
 use super::cut::pass;
+use super::deadline::Deadline;
 use super::sealed::{pack, seal, unpack, unseal};
 use super::spans::{RangeMap, single};
 use super::ticket::Ticket;
@@ -98,8 +98,8 @@ impl Proof {
     }
 
     /// An attempt that has made the reads of all `proofs`.
-    pub(crate) fn join(proofs: &[Self], budget: &Budget, ticket: &Ticket) -> Arc<Attempt> {
-        let attempt = ticket.attempt(budget, proofs.iter().all(|proof| proof.is_confirmed));
+    pub(crate) fn join(proofs: &[Self], deadline: &Deadline, ticket: &Ticket) -> Arc<Attempt> {
+        let attempt = ticket.attempt(deadline, proofs.iter().all(|proof| proof.is_confirmed));
         for proof in proofs {
             let is_at_cut = proof.cut_id != 0 && proof.cut_id == ticket.cut_id;
             for (range, revision) in proof.place.iter().chain(proof.keys.iter()) {
@@ -117,9 +117,9 @@ impl Proof {
     }
 
     /// Whether a home reports that the read has changed, or is being changed. Only for the caller's information.
-    pub(crate) async fn is_stale(&self, budget: &Budget) -> bool {
+    pub(crate) async fn is_stale(&self, deadline: &Deadline) -> bool {
         let reads = RangeMap::from_iter(self.place.iter().chain(self.keys.iter()).cloned());
-        let found = pass(&budget.unconfirmed(), &reads, 0, Hold::Nothing).await;
+        let found = pass(&deadline.unconfirmed(), &reads, 0, Hold::Nothing).await;
         found.is_ok_and(|found| !found.is_current)
     }
 }

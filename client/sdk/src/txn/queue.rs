@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 
-use super::budget::Budget;
+use super::deadline::Deadline;
 use super::spans::{RangeMap, pieces};
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
@@ -39,7 +39,7 @@ pub(crate) struct Footprint {
 
 /// The transaction leaves its queues when this is dropped.
 pub(super) struct Place {
-    budget: Budget,
+    deadline: Deadline,
     began: Duration,
     ticket: Option<u64>,
     /// A key of each shard in whose queue it may be.
@@ -53,18 +53,18 @@ impl Footprint {
 }
 
 impl Place {
-    pub(super) fn new(budget: Budget) -> Self {
+    pub(super) fn new(deadline: Deadline) -> Self {
         Self {
-            began: budget.client.config().clock.now(),
-            budget,
+            began: deadline.client.config().clock.now(),
+            deadline,
             ticket: None,
             joined: BTreeMap::new(),
         }
     }
 
     /// Continues the place that another call has left in the queues of `joined`. A ticket of 0 is yet to be drawn.
-    pub(super) fn resume(budget: Budget, ticket: u64, joined: Option<&Footprint>) -> Self {
-        let mut place = Self::new(budget);
+    pub(super) fn resume(deadline: Deadline, ticket: u64, joined: Option<&Footprint>) -> Self {
+        let mut place = Self::new(deadline);
         place.ticket = Some(ticket).filter(|ticket| *ticket >= Enqueue::TICKET_MIN);
         let requests = joined.map(|keys| place.divide(keys)).unwrap_or_default();
         place.joined = requests.into_iter().map(|(shard, it)| (shard, it.key)).collect();
@@ -86,7 +86,7 @@ impl Place {
 
     /// Until a host has reported its clock, the transaction counts as the youngest.
     pub(super) fn ticket(&mut self) -> u64 {
-        let shared = self.budget.client.shared();
+        let shared = self.deadline.client.shared();
         self.ticket = self.ticket.or_else(|| {
             let time_ms = shared.hints.latest_clock_ms(self.began)?.min(TIME_MS_MAX);
             Some(Enqueue::TICKET_MIN | (time_ms << RANDOM_BITS) | (shared.random() >> (64 - RANDOM_BITS)))
@@ -96,7 +96,7 @@ impl Place {
 
     /// Whether this client had to wait when it last queued at a shard of these keys.
     pub(super) fn expects_wait(&self, keys: impl FnOnce() -> Footprint) -> bool {
-        let contended = self.budget.client.cluster.coordinator.contended().clone();
+        let contended = self.deadline.client.cluster.coordinator.contended().clone();
         !contended.is_empty() && self.divide(&keys()).keys().any(|shard| contended.contains(shard))
     }
 
@@ -115,12 +115,12 @@ impl Place {
                     .iter()
                     .map(|(shard, request)| (*shard, request.key.clone())),
             );
-            let (budget, mut has_waited) = (&self.budget, false);
+            let (deadline, mut has_waited) = (&self.deadline, false);
             // Each round also renews the places at the shards that have admitted it.
             loop {
                 let calls = Vec::from_iter(requests.values().map(|request| {
                     send(
-                        budget,
+                        deadline,
                         Enqueue {
                             ticket,
                             ..request.clone()
@@ -128,7 +128,7 @@ impl Place {
                     )
                 }));
                 let results = try_join_all(calls).await?;
-                let mut contended = budget.client.cluster.coordinator.contended();
+                let mut contended = deadline.client.cluster.coordinator.contended();
                 has_waited |= results.iter().any(|result| result.waited);
                 for (shard, result) in requests.keys().zip(&results) {
                     if result.waited {
@@ -140,7 +140,7 @@ impl Place {
                 if results.iter().all(|result| !result.blocked) {
                     return Ok(has_waited);
                 }
-                if budget.left() <= budget.client.deadline() / RESERVE_DIVISOR {
+                if deadline.left() <= deadline.client.deadline() / RESERVE_DIVISOR {
                     let cause = "older transactions are still queued for its keys".to_owned();
                     return Err(Failure {
                         end: End::Conflict,
@@ -175,15 +175,15 @@ impl Place {
                 ticket: self.ticket(),
                 ..Enqueue::default()
             };
-            let budget = self.budget.client.cleanup_budget();
-            self.budget
+            let deadline = self.deadline.client.cleanup_deadline();
+            self.deadline
                 .client
-                .detach(Box::pin(async move { send(&budget, request).await.map(drop) }));
+                .detach(Box::pin(async move { send(&deadline, request).await.map(drop) }));
         }
     }
 
     fn divide(&self, keys: &Footprint) -> BTreeMap<u64, Enqueue> {
-        let table = self.budget.client.cluster.routes.table();
+        let table = self.deadline.client.cluster.routes.table();
         let mut requests = BTreeMap::<u64, Enqueue>::new();
         for (ranges, is_written) in [(&keys.reads, false), (&keys.writes, true)] {
             for (shard, KeyRange { start, end }) in
@@ -210,7 +210,7 @@ impl Drop for Place {
 }
 
 /// Fails unless the caller has the rights for these keys. Any shard can answer; `key` selects it.
-pub(super) async fn check_rights(budget: &Budget, key: &Bytes, keys: Footprint) -> Result<(), Failure> {
+pub(super) async fn check_rights(deadline: &Deadline, key: &Bytes, keys: Footprint) -> Result<(), Failure> {
     let runs = |ranges: &RangeMap<()>| {
         Vec::from_iter(
             ranges
@@ -222,7 +222,7 @@ pub(super) async fn check_rights(budget: &Budget, key: &Bytes, keys: Footprint) 
     let (reads, writes) = (runs(&keys.reads), runs(&keys.writes));
     if !reads.is_empty() || !writes.is_empty() {
         send(
-            budget,
+            deadline,
             Enqueue {
                 key: key.clone(),
                 ticket: 0,
@@ -236,8 +236,8 @@ pub(super) async fn check_rights(budget: &Budget, key: &Bytes, keys: Footprint) 
 }
 
 /// A host that finds the keys too long admits everybody.
-async fn send(budget: &Budget, request: Enqueue) -> Result<EnqueueResult, Failure> {
-    match budget
+async fn send(deadline: &Deadline, request: Enqueue) -> Result<EnqueueResult, Failure> {
+    match deadline
         .send(Operation::Enqueue(request))
         .await
         .map(|answer| answer.result)

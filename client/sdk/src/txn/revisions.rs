@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
-use super::budget::Budget;
+use super::deadline::Deadline;
 use super::spans::{RangeMap, between, single, written_by};
 use crate::dispatch::Answer;
 use crate::operation::KeyRange;
@@ -129,15 +129,15 @@ impl Revisions {
 
     /// Waits for the revisions of the prepared writes. The transaction has committed, so this cannot fail, and
     /// leaves the caller time to answer.
-    pub(super) async fn complete(&mut self, budget: &Budget, acts: &[Act]) {
+    pub(super) async fn complete(&mut self, deadline: &Deadline, acts: &[Act]) {
         self.include_commit();
         if self.prepared.iter().next().is_some() {
-            let clock = &budget.client.config().clock;
-            let _ = within(clock, budget.left() / 2, Box::pin(self.collect(budget, acts))).await;
+            let clock = &deadline.client.config().clock;
+            let _ = within(clock, deadline.left() / 2, Box::pin(self.collect(deadline, acts))).await;
         }
     }
 
-    async fn collect(&mut self, budget: &Budget, acts: &[Act]) {
+    async fn collect(&mut self, deadline: &Deadline, acts: &[Act]) {
         if let Some(resolving) = self.applied.take()
             && let Ok(applied) = resolving.await
         {
@@ -154,7 +154,7 @@ impl Revisions {
             Some((range.start, *write))
         }));
         for chunk in Vec::from_iter(unknown).chunks(HISTORIES_AT_ONCE) {
-            let calls = Vec::from_iter(chunk.iter().map(|(key, write)| write.find(budget, key)));
+            let calls = Vec::from_iter(chunk.iter().map(|(key, write)| write.find(deadline, key)));
             for (revision, (key, _)) in join_all(calls).await.into_iter().zip(chunk) {
                 self.keys.insert(single(key), revision);
             }
@@ -198,7 +198,7 @@ impl Revisions {
 
 impl PreparedWrite {
     /// Reads the key's history back to the prepare. The read waits for the lock.
-    async fn find(self, budget: &Budget, key: &Bytes) -> Option<u64> {
+    async fn find(self, deadline: &Deadline, key: &Bytes) -> Option<u64> {
         let mut request = History {
             key: key.clone(),
             limit: 2,
@@ -208,7 +208,7 @@ impl PreparedWrite {
         let unwritten = self.is_deletion.then_some(self.locked_at);
         let mut found = unwritten;
         loop {
-            let answer = budget.send(Operation::History(request.clone())).await.ok()?;
+            let answer = deadline.send(Operation::History(request.clone())).await.ok()?;
             let page = match answer.result {
                 reply::Result::History(page) if page.oldest <= self.locked_at => page,
                 _ => return None,

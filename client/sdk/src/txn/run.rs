@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
 
-use super::budget::Budget;
 use super::commit::{Committed, Terms, commit};
 use super::cut::{Cut, Gates, UNKNOWN, pass};
+use super::deadline::Deadline;
 use super::error::TxError;
 use super::predict::Prediction;
 use super::queue::{Footprint, Place};
@@ -76,7 +76,7 @@ impl Failed {
 }
 
 pub(crate) struct Retries {
-    budget: Budget,
+    deadline: Deadline,
     contender: Contender,
     attempts: u32,
     /// Those that began at the head of the queues.
@@ -119,7 +119,7 @@ impl Client {
         F: Future<Output = Result<T, TxError>>,
     {
         self.shared().counters.transactions.add(1);
-        let mut retries = Retries::new(Budget::new(&self.with_own_passive()), Contender::Queuing);
+        let mut retries = Retries::new(Deadline::new(&self.with_own_passive()), Contender::Queuing);
         let (predictor, closure) = (&self.cluster.coordinator.predictor, std::any::type_name::<F>());
         retries.prediction = predictor.predict(closure);
         loop {
@@ -169,17 +169,17 @@ fn rests_on_outdated_reads<'f>(attempt: &'f Attempt, failure: &'f Failure) -> Bo
         use Refusal::{NoLease, NotANumber, Overflow};
         matches!(failure.end, End::Refused(NoLease | NotANumber | Overflow))
             && matches!(
-                are_unchanged(attempt, &attempt.budget, &attempt.reads()).await,
+                are_unchanged(attempt, &attempt.deadline, &attempt.reads()).await,
                 Ok(false)
             )
     })
 }
 
 impl Retries {
-    pub(crate) fn new(budget: Budget, contender: Contender) -> Self {
+    pub(crate) fn new(deadline: Deadline, contender: Contender) -> Self {
         Self {
-            place: Place::new(budget.clone()),
-            budget,
+            place: Place::new(deadline.clone()),
+            deadline,
             contender,
             attempts: 0,
             queued_attempts: 0,
@@ -192,9 +192,9 @@ impl Retries {
     }
 
     /// Continues a detached transaction within an attempt. `keys` are those of the attempt before.
-    pub(super) fn resume(budget: Budget, standing: &Standing, keys: &Footprint) -> Self {
+    pub(super) fn resume(deadline: Deadline, standing: &Standing, keys: &Footprint) -> Self {
         let mut place = Place::resume(
-            budget.clone(),
+            deadline.clone(),
             standing.ticket,
             standing.is_queued.then_some(keys),
         );
@@ -204,18 +204,18 @@ impl Retries {
         Self {
             gates: standing
                 .has_gates
-                .then(|| Gates::resume(&budget.client, read, place.ticket())),
+                .then(|| Gates::resume(&deadline.client, read, place.ticket())),
             place,
             attempts,
             queued_attempts: standing.queued_attempts.min(u32::MAX / 2),
-            ..Self::new(budget, Contender::Detached)
+            ..Self::new(deadline, Contender::Detached)
         }
     }
 
     /// For a commit between two attempts of this transaction. With a new ticket it would wait until this one's places
     /// have expired, and with the same ticket it would end them.
     pub(crate) fn aside(&self) -> Self {
-        let mut aside = Self::new(self.budget.clone(), Contender::Racing);
+        let mut aside = Self::new(self.deadline.clone(), Contender::Racing);
         aside.shares_turn = self.place.is_queued();
         aside
     }
@@ -276,15 +276,15 @@ impl Retries {
     /// The first attempt, or the next after a conflict.
     pub(crate) fn begin(&mut self) -> BoxFuture<'_, Result<Arc<Attempt>, Failure>> {
         Box::pin(async move {
-            super::refuse_within_function(&self.budget.client.cluster)?;
-            let left = self.budget.left();
+            super::refuse_within_function(&self.deadline.client.cluster)?;
+            let left = self.deadline.left();
             let failed = self.latest.take();
             let failed = failed.map(|(attempt, before)| Failed::of(&attempt, before.saturating_sub(left)));
             let attempt = match self.admit(failed.as_ref()).await? {
-                (cut, false) => Attempt::unconfirmed(self.budget.clone(), cut, self.prediction.take()),
-                (cut, true) => Attempt::new(self.budget.clone(), cut),
+                (cut, false) => Attempt::unconfirmed(self.deadline.clone(), cut, self.prediction.take()),
+                (cut, true) => Attempt::new(self.deadline.clone(), cut),
             };
-            self.latest = Some((Arc::clone(&attempt), self.budget.left()));
+            self.latest = Some((Arc::clone(&attempt), self.deadline.left()));
             Ok(attempt)
         })
     }
@@ -311,7 +311,7 @@ impl Retries {
         Box::pin(async move {
             // Those that it waited for have probably changed what it read.
             if attempt.has_writes() && self.queue_if_busy(|| attempt.footprint()).await? {
-                self.budget.client.shared().counters.retries.add(1);
+                self.deadline.client.shared().counters.retries.add(1);
                 return Ok(None);
             }
             self.is_admitted = false;
@@ -344,14 +344,14 @@ impl Retries {
                 .filter(|_| queues && self.queued_attempts.is_multiple_of(2));
             if let Some(gates) = kept {
                 self.is_admitted = true;
-                return self.gates.insert(gates).cut(&self.budget, Hold::Writes).await;
+                return self.gates.insert(gates).cut(&self.deadline, Hold::Writes).await;
             }
             if !queues {
                 self.place.leave();
             }
             // The queue and then the gates each get one attempt without a pause, which would delay the whole queue.
             if !queues || self.queued_attempts > 1 {
-                self.budget.sleep(pause).await;
+                self.deadline.sleep(pause).await;
             }
             if queues {
                 let has_waited = self.place.wait(&failed.keys, self.attempts).await?;
@@ -361,11 +361,11 @@ impl Retries {
                 }
                 self.is_admitted = true;
             }
-            let client = &self.budget.client;
+            let client = &self.deadline.client;
             let read = Vec::from_iter(failed.keys.reads.iter().map(|(range, ())| range.clone()));
             if !failed.has_writes && self.attempts >= OPTIMISTIC_READS {
                 Gates::of_reader(client, read)
-                    .cut(&self.budget, Hold::Writes)
+                    .cut(&self.deadline, Hold::Writes)
                     .await
             } else if queues && self.queued_attempts > 0 && !read.is_empty() {
                 // Gates over keys that it only reads are rationed. Shards pause a reader at a pass that holds nothing.
@@ -375,10 +375,10 @@ impl Retries {
                     .any(|range| written.at(&range.start).is_none_or(|(own, ())| own != range))
                 {
                     let spans = read.iter().map(|range| (range.clone(), UNKNOWN)).collect();
-                    pass(&self.budget, &spans, 0, Hold::Nothing).await?;
+                    pass(&self.deadline, &spans, 0, Hold::Nothing).await?;
                 }
                 let gates = Gates::of_writer(client, read, self.place.ticket());
-                self.gates.insert(gates).cut(&self.budget, Hold::Writes).await
+                self.gates.insert(gates).cut(&self.deadline, Hold::Writes).await
             } else {
                 Ok(Cut::default())
             }
@@ -388,15 +388,16 @@ impl Retries {
     /// Backs off in units of the failed attempt's duration, which suits both near and far shards. Fails if
     /// no time or attempt is left.
     fn next_pause(&self, took: Duration) -> Result<Duration, Failure> {
-        let shared = self.budget.client.shared();
+        let shared = self.deadline.client.shared();
         let retry = &shared.config.retry;
         let longest = (took.max(Duration::from_millis(1)) * self.attempts)
             .min(retry.backoff_max.saturating_mul(self.attempts.min(BACKOFFS_MAX)));
         let pause = longest
-            .min(self.budget.left() / 4)
+            .min(self.deadline.left() / 4)
             .mul_f64(shared.random_fraction());
         // A commit that the deadline cuts off would turn a plain failure into an unknown outcome.
-        if self.budget.left() <= pause + took.min(retry.backoff_max) || self.attempts >= retry.attempts_max {
+        if self.deadline.left() <= pause + took.min(retry.backoff_max) || self.attempts >= retry.attempts_max
+        {
             let cause = "other clients changed or locked its keys".to_owned();
             return Err(Failure {
                 end: End::Conflict,

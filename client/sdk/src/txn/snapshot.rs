@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::budget::Budget;
 use super::cut::{Cut, Gates, pass};
+use super::deadline::Deadline;
 use super::keep::Keeper;
 use super::spans::{RangeMap, single};
 use super::token::{SnapshotToken, TokenError};
@@ -35,7 +35,7 @@ impl Client {
     pub fn snapshot(&self, range: KeyRange) -> BoxFuture<'_, Result<Snapshot, ReadError>> {
         Box::pin(async move {
             range.check_order()?;
-            let taken = Snapshot::take(&Budget::new(self), range, Hold::Nothing).await;
+            let taken = Snapshot::take(&Deadline::new(self), range, Hold::Nothing).await;
             Ok(taken.map_err(|failure| self.failed(failure))?)
         })
     }
@@ -60,19 +60,19 @@ pub(crate) async fn validate_or_snapshot(
     reads: RangeMap<u64>,
     range: KeyRange,
 ) -> Result<Option<Snapshot>, Failure> {
-    let budget = Budget::by_read_rule(&client);
-    if pass(&budget, &reads, 0, Hold::Nothing).await?.is_current {
+    let deadline = Deadline::by_read_rule(&client);
+    if pass(&deadline, &reads, 0, Hold::Nothing).await?.is_current {
         return Ok(None);
     }
     // A shard pauses a reader at each failed pass without gates, so more of those could use up the deadline.
-    Snapshot::take(&budget, range, Hold::Writes).await.map(Some)
+    Snapshot::take(&deadline, range, Hold::Writes).await.map(Some)
 }
 
 impl Snapshot {
-    async fn take(budget: &Budget, range: KeyRange, first: Hold) -> Result<Self, Failure> {
-        let client = &budget.client;
+    async fn take(deadline: &Deadline, range: KeyRange, first: Hold) -> Result<Self, Failure> {
+        let client = &deadline.client;
         let mut gates = Gates::of_reader(client, vec![range.clone()]);
-        let cut = Arc::new(gates.cut(budget, first).await?);
+        let cut = Arc::new(gates.cut(deadline, first).await?);
         Ok(Self {
             client: client.clone(),
             range,
@@ -107,13 +107,13 @@ impl Snapshot {
             .first_piece(&single(&key))
             .ok_or(TokenError::OutOfRange)?;
         self.keeper.note_read();
-        Ok(Budget::new(&self.client).get(key, Some(revision)).await?)
+        Ok(Deadline::new(&self.client).get(key, Some(revision)).await?)
     }
 
     /// Reads up to `limit` of the snapshot's pairs that lie in `range`, in key order.
     pub fn scan(&self, range: KeyRange, limit: usize) -> Scan {
         Scan::new(
-            &Budget::new(&self.client).caller(),
+            &Deadline::new(&self.client).caller(),
             self.cut.pieces(&range),
             limit,
         )
@@ -164,7 +164,7 @@ impl Cut {
 
 /// Reads at a revision or of the present. A shard is empty at revision 0, which on the wire means the
 /// present.
-impl Budget {
+impl Deadline {
     pub(crate) async fn get(&self, key: Bytes, at: Option<u64>) -> Result<Fetched, Failure> {
         if at == Some(0) {
             return Ok(Fetched {

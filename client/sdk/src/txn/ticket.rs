@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use super::budget::Budget;
 use super::cut::Cut;
+use super::deadline::Deadline;
 use super::queue::Footprint;
 use super::run::{Failed, Retries, Standing};
 use super::sealed::{SPANS_MAX, pack, seal, unpack, unseal};
@@ -71,26 +71,26 @@ impl Ticket {
     }
 
     /// Waits until the next attempt may begin.
-    pub(crate) async fn wait_for_turn(&mut self, budget: &Budget) -> Result<(), Failure> {
+    pub(crate) async fn wait_for_turn(&mut self, deadline: &Deadline) -> Result<(), Failure> {
         if self.must_wait {
-            let mut retries = self.resume(budget);
+            let mut retries = self.resume(deadline);
             (self.cut, self.is_confirmed) = retries.admit(Some(&self.failed)).await?;
             (self.standing, self.must_wait) = (retries.suspend(), false);
-            self.cut_id = budget.client.shared().random() | 1;
+            self.cut_id = deadline.client.shared().random() | 1;
         }
         Ok(())
     }
 
     /// Dropping the result gives up the places and gates.
-    pub(crate) fn resume(&self, budget: &Budget) -> Retries {
-        Retries::resume(budget.clone(), &self.standing, &self.failed.keys)
+    pub(crate) fn resume(&self, deadline: &Deadline) -> Retries {
+        Retries::resume(deadline.clone(), &self.standing, &self.failed.keys)
     }
 
     /// A new log of reads and writes. `may_be_confirmed` is false if it will get reads that did not ask the quorum.
-    pub(crate) fn attempt(&self, budget: &Budget, may_be_confirmed: bool) -> Arc<Attempt> {
+    pub(crate) fn attempt(&self, deadline: &Deadline, may_be_confirmed: bool) -> Arc<Attempt> {
         match self.is_confirmed && may_be_confirmed {
-            true => Attempt::new(budget.clone(), self.cut.clone()),
-            false => Attempt::unconfirmed(budget.clone(), self.cut.clone(), None),
+            true => Attempt::new(deadline.clone(), self.cut.clone()),
+            false => Attempt::unconfirmed(deadline.clone(), self.cut.clone(), None),
         }
     }
 

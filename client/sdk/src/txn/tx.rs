@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 
-use super::budget::Budget;
 use super::cut::{Cut, pass};
+use super::deadline::Deadline;
 use super::error::TxError;
 use super::function::Function;
 use super::predict::Prediction;
@@ -42,9 +42,9 @@ pub struct Tx(pub(crate) Arc<Attempt>);
 
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    pub(crate) budget: Budget,
+    pub(crate) deadline: Deadline,
     /// For reads that count only once they are validated.
-    unconfirmed: Option<Budget>,
+    unconfirmed: Option<Deadline>,
     /// Keys that lie in it are read there.
     cut: Cut,
     pub(super) prediction: Option<Prediction>,
@@ -119,7 +119,7 @@ impl Tx {
     /// [`Action::add`](crate::Action::add) it conflicts with other adds.
     pub async fn add(&self, key: impl Into<Bytes>, delta: i64) -> Result<i64, TxError> {
         let key = key.into();
-        self.0.entities.note_plain_write(&self.0.budget.client, &key);
+        self.0.entities.note_plain_write(&self.0.deadline.client, &key);
         let stored = self.0.function.read(self.0.stored(key.clone())).await?;
         Ok(self.0.function.step(|| self.0.add(key, stored, delta))?)
     }
@@ -141,7 +141,9 @@ impl Tx {
         let pending = PendingKey::default();
         self.0.function.step_or_panic(|| {
             put.check_prefix()?;
-            self.0.entities.note_plain_write(&self.0.budget.client, &put.key);
+            self.0
+                .entities
+                .note_plain_write(&self.0.deadline.client, &put.key);
             self.0.append(put, pending.clone());
             Ok(())
         });
@@ -167,7 +169,7 @@ impl Tx {
                 range.check_order()?;
                 self.0
                     .entities
-                    .note_plain_write(&self.0.budget.client, &range.start);
+                    .note_plain_write(&self.0.deadline.client, &range.start);
                 self.0.write(act);
             }
             Ok(())
@@ -176,9 +178,9 @@ impl Tx {
 }
 
 impl Attempt {
-    pub(super) fn new(budget: Budget, cut: Cut) -> Arc<Self> {
+    pub(super) fn new(deadline: Deadline, cut: Cut) -> Arc<Self> {
         Arc::new(Self {
-            budget,
+            deadline,
             unconfirmed: None,
             cut,
             prediction: None,
@@ -189,10 +191,10 @@ impl Attempt {
     }
 
     /// Its reads save the round trip to a quorum. They are always validated, so nothing depends on clocks.
-    pub(super) fn unconfirmed(budget: Budget, cut: Cut, prediction: Option<Prediction>) -> Arc<Self> {
+    pub(super) fn unconfirmed(deadline: Deadline, cut: Cut, prediction: Option<Prediction>) -> Arc<Self> {
         Arc::new(Self {
-            unconfirmed: Some(budget.unconfirmed()),
-            budget,
+            unconfirmed: Some(deadline.unconfirmed()),
+            deadline,
             cut,
             prediction,
             entities: Visited::default(),
@@ -230,7 +232,7 @@ impl Attempt {
             then: keys.iter().map(|key| Action::get(key.clone()).0).collect(),
             ..Transaction::default()
         });
-        let answer = match self.budget.send(Operation::Mutation(gets)).await {
+        let answer = match self.deadline.send(Operation::Mutation(gets)).await {
             // Whatever became of it, it has changed nothing.
             Err(failure) if failure.is_outcome_unknown() => Err(Failure {
                 end: End::Deadline,
@@ -270,7 +272,7 @@ impl Attempt {
             if let Some(delta) = delta {
                 let range = single(&pair.key);
                 let at = self.cut.first_piece(&range).map(|(_, revision)| revision);
-                let stored = self.budget.get(pair.key.clone(), at).await?.pair;
+                let stored = self.deadline.get(pair.key.clone(), at).await?.pair;
                 sum(stored.as_ref(), delta)?;
             }
         }
@@ -285,7 +287,7 @@ impl Attempt {
             let mut at = self.cut.first_piece(&range).map(|(_, revision)| revision);
             let mut found = self.reader(at).get(key.clone(), at).await;
             if is_compacted(&found) {
-                (at, found) = (None, self.budget.get(key, None).await);
+                (at, found) = (None, self.deadline.get(key, None).await);
             }
             let found = found?;
             let read = Read {
@@ -316,7 +318,7 @@ impl Attempt {
 
     /// By the hosts' clocks, which are known after any read.
     fn now_ms(&self) -> u64 {
-        let shared = self.budget.client.shared();
+        let shared = self.deadline.client.shared();
         shared
             .hints
             .latest_clock_ms(shared.config.clock.now())
@@ -381,8 +383,8 @@ impl Attempt {
         })
     }
 
-    /// The state in which each part of a range is read, and through which budget.
-    fn pieces(&self, range: &KeyRange) -> (RangeMap<At>, &Budget) {
+    /// The state in which each part of a range is read, and under which deadline.
+    fn pieces(&self, range: &KeyRange) -> (RangeMap<At>, &Deadline) {
         let at_cut = self
             .cut
             .0
@@ -498,7 +500,7 @@ impl Attempt {
         let is_one_read = self.is_at_cut() || self.log().reads.len() == 1 && self.unconfirmed.is_none();
         Box::pin(async move {
             Ok(is_one_read
-                || pass(&self.budget, &self.reads(), 0, Hold::Nothing)
+                || pass(&self.deadline, &self.reads(), 0, Hold::Nothing)
                     .await?
                     .is_current)
         })
@@ -510,11 +512,11 @@ impl Attempt {
         }
     }
 
-    pub(crate) fn reader(&self, at_cut: Option<u64>) -> &Budget {
+    pub(crate) fn reader(&self, at_cut: Option<u64>) -> &Deadline {
         self.unconfirmed
             .as_ref()
             .filter(|_| at_cut.is_none())
-            .unwrap_or(&self.budget)
+            .unwrap_or(&self.deadline)
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
@@ -597,7 +599,7 @@ impl Log {
 }
 
 /// Falls back on the present if the cut is compacted.
-async fn next_page(pager: &mut Pager, reader: &Budget, wanted: usize) -> Result<Option<Page>, Failure> {
+async fn next_page(pager: &mut Pager, reader: &Deadline, wanted: usize) -> Result<Option<Page>, Failure> {
     loop {
         pager.client.options.deadline = reader.left();
         let page = pager.next(wanted).await;

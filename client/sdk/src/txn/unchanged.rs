@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 
-use super::budget::Budget;
+use super::deadline::Deadline;
 use super::spans::{RangeMap, between, reads_by_shard};
 use super::token::SnapshotToken;
 use super::tx::Attempt;
@@ -29,7 +29,7 @@ pub(crate) fn is_range(compare: &Compare) -> bool {
 }
 
 /// The compared ranges with their revisions. Where they overlap, the earlier one counts.
-pub(crate) fn compared_ranges(budget: &Budget, compares: &[Compare]) -> Result<RangeMap<u64>, Failure> {
+pub(crate) fn compared_ranges(deadline: &Deadline, compares: &[Compare]) -> Result<RangeMap<u64>, Failure> {
     let mut pieces = Vec::new();
     for compare in compares {
         if let Some(Operand::Unchanged(since)) = &compare.operand {
@@ -40,7 +40,7 @@ pub(crate) fn compared_ranges(budget: &Budget, compares: &[Compare]) -> Result<R
                 ));
             }
             let within = SnapshotToken::from_bytes(&since.snapshot)
-                .and_then(|token| token.within(budget.client.shared(), &between(&compare.key, &since.end)));
+                .and_then(|token| token.within(deadline.client.shared(), &between(&compare.key, &since.end)));
             pieces.extend(within.map_err(|error| Failure::refused(Refusal::Invalid, error.to_string()))?);
         }
     }
@@ -52,7 +52,7 @@ pub(crate) fn compared_ranges(budget: &Budget, compares: &[Compare]) -> Result<R
 /// `reader` asks first, and may be unconfirmed.
 pub(crate) fn are_unchanged<'f>(
     attempt: &'f Attempt,
-    reader: &'f Budget,
+    reader: &'f Deadline,
     ranges: &'f RangeMap<u64>,
 ) -> BoxFuture<'f, Result<bool, Failure>> {
     Box::pin(async move {
@@ -89,7 +89,7 @@ pub(crate) fn are_unchanged<'f>(
             if open.iter().next().is_none() {
                 break;
             }
-            reader = &attempt.budget;
+            reader = &attempt.deadline;
             pause(reader, attempts).await?;
         }
         attempt.note_unchanged(unchanged);
@@ -97,15 +97,15 @@ pub(crate) fn are_unchanged<'f>(
     })
 }
 
-async fn pause(budget: &Budget, attempts: u32) -> Result<(), Failure> {
+async fn pause(deadline: &Deadline, attempts: u32) -> Result<(), Failure> {
     let pause = PAUSE_MAX.min(Duration::from_millis(attempts.into()));
-    if budget.left() <= pause {
+    if deadline.left() <= pause {
         return Err(Failure {
             end: End::Conflict,
             attempts,
             cause: "a compared range stayed locked by another transaction".to_owned(),
         });
     }
-    budget.sleep(pause).await;
+    deadline.sleep(pause).await;
     Ok(())
 }

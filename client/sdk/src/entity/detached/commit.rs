@@ -75,7 +75,7 @@ impl Detached {
     /// Applies the writes if the proofs still hold and the locks are held.
     pub fn commit<'f>(&'f self, commit: &'f Commit) -> BoxFuture<'f, Result<Verdict, EntityError>> {
         Box::pin(async move {
-            let (client, mut room) = (&self.budget.client, SPANS_MAX);
+            let (client, mut room) = (&self.deadline.client, SPANS_MAX);
             client.shared().counters.transactions.add(1);
             commit.writes.iter().try_for_each(Write::check)?;
             let proofs = commit.proofs.iter();
@@ -111,9 +111,9 @@ impl Detached {
 
 impl Committing<'_> {
     async fn run(&self) -> Result<Verdict, Failure> {
-        let Detached { budget, ticket } = self.call;
-        let (mut retries, left) = (ticket.resume(budget), budget.left());
-        let attempt = Proof::join(&self.proofs, budget, ticket);
+        let Detached { deadline, ticket } = self.call;
+        let (mut retries, left) = (ticket.resume(deadline), deadline.left());
+        let attempt = Proof::join(&self.proofs, deadline, ticket);
         let refusal = match self.attempt(&attempt, &mut retries).await {
             Ok(Ok(verdict)) => return Ok(verdict),
             Ok(Err(lost_lock)) => lost_lock.map(|index| Ok(Verdict::LockLost(index))),
@@ -121,9 +121,14 @@ impl Committing<'_> {
             Err(failure) if matches!(failure.end, End::Refused(_)) => Some(Err(failure)),
             Err(failure) => return Err(failure),
         };
-        let took = left.saturating_sub(budget.left());
+        let took = left.saturating_sub(deadline.left());
         let named = if refusal.is_some() { 0 } else { NAMED_PROOFS_MAX };
-        let checks = Vec::from_iter(self.proofs.iter().take(named).map(|proof| proof.is_stale(budget)));
+        let checks = Vec::from_iter(
+            self.proofs
+                .iter()
+                .take(named)
+                .map(|proof| proof.is_stale(deadline)),
+        );
         let recording = self.record_failure(retries.aside());
         match (join(recording, join_all(checks)).await, refusal) {
             ((Ok(Some(earlier)), _), _) => Ok(earlier),
@@ -131,10 +136,10 @@ impl Committing<'_> {
             ((Err(failure), _), _) => Err(failure),
             (_, Some(lock_lost)) => lock_lost,
             ((_, stale), None) => {
-                budget.client.shared().counters.retries.add(1);
+                deadline.client.shared().counters.retries.add(1);
                 Ok(Verdict::Conflict {
                     stale: Vec::from_iter((0..stale.len()).filter(|index| stale[*index])),
-                    ticket: ticket.after(retries, &attempt, took).to_bytes(&budget.client),
+                    ticket: ticket.after(retries, &attempt, took).to_bytes(&deadline.client),
                 })
             }
         }
@@ -201,14 +206,14 @@ impl Committing<'_> {
 
     /// The receipts of appends lie where their entities are now.
     async fn replayed(&self, done: Committed) -> Result<Verdict, Failure> {
-        let attempt = Ticket::default().attempt(&self.call.budget, false);
+        let attempt = Ticket::default().attempt(&self.call.deadline, false);
         let stored = self.stored(&self.open(&attempt, |_| true).await?)?;
         self.committed(done, &stored).await
     }
 
     async fn committed(&self, mut done: Committed, stored: &[Action]) -> Result<Verdict, Failure> {
         let appends = Vec::from_iter(appends_of(stored).cloned());
-        let mut keys = done.take_keys(&self.call.budget, appends).await?.into_iter();
+        let mut keys = done.take_keys(&self.call.deadline, appends).await?.into_iter();
         let mut appended_keys = Vec::new();
         for (index, write) in self.commit.writes.iter().enumerate() {
             if is_append(write) {
@@ -294,7 +299,7 @@ async fn is_held(attempt: &Attempt, name: &Bytes, token: u64) -> Result<Option<b
     if token_of(attempt.stored(name.clone()).await?) == Some(token) {
         return Ok(Some(true));
     }
-    let holder = token_of(attempt.budget.get(name.clone(), None).await?.pair);
+    let holder = token_of(attempt.deadline.get(name.clone(), None).await?.pair);
     Ok((holder != Some(token)).then_some(false))
 }
 

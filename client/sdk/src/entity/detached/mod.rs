@@ -17,7 +17,7 @@ use crate::error::Failure;
 use crate::proto::DeleteRange;
 use crate::proto::action::Act;
 use crate::setback::Refusal;
-use crate::txn::{Attempt, Budget, Ticket, check_range, written_by};
+use crate::txn::{Attempt, Deadline, Ticket, check_range, written_by};
 use crate::{Client, KeyRange};
 
 pub use commit::{Commit, Verdict};
@@ -25,7 +25,7 @@ pub use read::{Proven, Selection};
 
 /// One call of a detached transaction.
 pub struct Detached {
-    budget: Budget,
+    deadline: Deadline,
     ticket: Ticket,
 }
 
@@ -44,14 +44,14 @@ impl Client {
     #[doc(hidden)]
     pub async fn detached(&self, ticket: &Bytes, passive: &[String]) -> Result<Detached, EntityError> {
         check_entity_count(passive.len()).map_err(|failure| self.write_failed(failure))?;
-        let budget = Budget::new(&self.with_own_passive());
+        let deadline = Deadline::new(&self.with_own_passive());
         for name in passive {
-            budget.client.note_passive(&self.entity_named(name)?.passive());
+            deadline.client.note_passive(&self.entity_named(name)?.passive());
         }
         let mut ticket = Ticket::from_bytes(self, ticket).map_err(|failure| self.write_failed(failure))?;
-        let waited = ticket.wait_for_turn(&budget).await;
+        let waited = ticket.wait_for_turn(&deadline).await;
         waited.map_err(|failure| self.write_failed(failure))?;
-        Ok(Detached { budget, ticket })
+        Ok(Detached { deadline, ticket })
     }
 }
 
@@ -59,12 +59,12 @@ impl Detached {
     /// For the further calls of this attempt.
     #[must_use]
     pub fn ticket(&self) -> Bytes {
-        self.ticket.to_bytes(&self.budget.client)
+        self.ticket.to_bytes(&self.deadline.client)
     }
 
     /// An entity with the client's own slot in its collection.
     async fn entity(&self, name: &str) -> Result<(Entity, u32), EntityError> {
-        let entity = self.budget.client.entity_named(name)?;
+        let entity = self.deadline.client.entity_named(name)?;
         let own = entity.guess().await?.own;
         Ok((entity, own))
     }
@@ -111,7 +111,7 @@ impl Write {
                 let first_key = written_by(&stored).unwrap_or_else(KeyRange::all).start;
                 attempt
                     .entities
-                    .note_plain_write(&attempt.budget.client, &first_key);
+                    .note_plain_write(&attempt.deadline.client, &first_key);
             }
         }
         attempt.write_in_order(stored)

@@ -67,8 +67,8 @@ impl Detached {
                     self.read_entity(&entity, own, selection, &writes).await
                 }
             };
-            let (page, proof) = read.map_err(|failure| self.budget.client.write_failed(failure))?;
-            let proof = proof.to_bytes(&self.budget.client);
+            let (page, proof) = read.map_err(|failure| self.deadline.client.write_failed(failure))?;
+            let proof = proof.to_bytes(&self.deadline.client);
             Ok(Proven { page, proof })
         })
     }
@@ -78,7 +78,7 @@ impl Detached {
         selection: &Selection,
         writes: &[&Write],
     ) -> Result<(ScanResult, Proof), Failure> {
-        let attempt = self.ticket.attempt(&self.budget, true);
+        let attempt = self.ticket.attempt(&self.deadline, true);
         let page = select(&attempt, None, selection, writes).await?;
         Ok((page, Proof::of(&attempt, &self.ticket, None, &[])))
     }
@@ -92,7 +92,7 @@ impl Detached {
         writes: &[&Write],
     ) -> Result<(ScanResult, Proof), Failure> {
         let guess = entity.checked(entity.guess_from(own)).await;
-        let mut attempt = self.ticket.attempt(&self.budget, true);
+        let mut attempt = self.ticket.attempt(&self.deadline, true);
         let (mut found, mut is_guess) = (TxEntity::assume(&attempt, entity, guess.best(), true), true);
         loop {
             let visit = Visit {
@@ -104,7 +104,7 @@ impl Detached {
             let (marker, page) = join(marker, select(&attempt, Some(&found), selection, writes)).await;
             let has_marker = marker.inspect_err(|_| entity.remember(guess, None))?.is_some();
             if is_guess && !has_marker {
-                attempt = self.ticket.attempt(&self.budget, true);
+                attempt = self.ticket.attempt(&self.deadline, true);
                 (found, is_guess) = (TxEntity::look_up(&attempt, entity, own).await?, false);
                 continue;
             }

@@ -12,13 +12,13 @@ use crate::proto::EntityWrite;
 use crate::request::Operation;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Budget {
+pub(crate) struct Deadline {
     pub(crate) client: Client,
     until: Duration,
     keeps_read_rule: bool,
 }
 
-impl Budget {
+impl Deadline {
     /// The client's deadline, from now.
     pub(crate) fn new(client: &Client) -> Self {
         Self {
@@ -36,7 +36,7 @@ impl Budget {
         }
     }
 
-    /// The budget after a step has succeeded. A bulk transfer's deadline starts again.
+    /// The deadline after a step has succeeded. A bulk transfer's starts again.
     pub(super) fn after_progress(&self) -> Self {
         match self.client.timing {
             Timing::Strict => self.clone(),
