@@ -19,7 +19,7 @@ pub(crate) enum Error {
     Overloaded,
     /// The call was not executed.
     #[error("godwit: {0}")]
-    NoMemory(#[from] godwit_http::budget::Exhausted),
+    NoMemory(#[from] godwit_budget::Exhausted),
     #[error("godwit: {0}")]
     NotAdmitted(#[from] godwit_http::meter::NotAdmitted),
     #[error(

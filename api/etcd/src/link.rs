@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use client::ByteStream;
 use futures_util::future::OptionFuture;
-use godwit_http::budget::Stage;
+use godwit_budget::Stage;
 use godwit_node::host::Host;
 use placement::{HostId, ShardId};
 use prost::Message;

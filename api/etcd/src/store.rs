@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use godwit_http::budget::{Account, Stage};
+use godwit_budget::{Account, Stage};
 use godwit_node::host::ShardAccount;
 use godwit_node::keyspace::KeyspaceRoute;
 use placement::{HostId, ShardId};

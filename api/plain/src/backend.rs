@@ -9,7 +9,7 @@ use client::grpc::{TIMEOUT_HEADER, parse_timeout};
 use client::{Client, ClientConfig, Connector};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt};
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use godwit_http::failure;
 use godwit_http::grpc::Messages;
 use tokio::sync::OnceCell;
@@ -132,7 +132,7 @@ impl Proxy {
         };
         let call = Call {
             user_name: (self.backend.user_name)(&extensions),
-            account: Account::of(&extensions)?,
+            account: godwit_http::meter::account_of(&extensions)?,
             client,
             deadline,
         };

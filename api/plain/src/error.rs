@@ -44,7 +44,7 @@ pub(crate) enum CallError {
     #[error("the shard returned the result of another operation")]
     UnexpectedResult,
     #[error(transparent)]
-    NoMemory(#[from] godwit_http::budget::Exhausted),
+    NoMemory(#[from] godwit_budget::Exhausted),
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]

@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use godwit_http::failure::{self, Reason, json_response};
 use godwit_http::gateway::{self, Documents, ReadError, TrailingBits, http_status};
 use godwit_http::grpc::Messages;
@@ -160,7 +160,7 @@ impl JsonCall {
         Ok(Self {
             method,
             encoding,
-            account: Account::of(&head.extensions)?,
+            account: godwit_http::meter::account_of(&head.extensions)?,
             head,
             message,
         })
@@ -224,5 +224,5 @@ async fn to_json(
             Encoding::Text => text::decode(document, &descriptor),
         }
     };
-    account.convert(message, convert).await
+    godwit_http::meter::convert(&account, message, convert).await
 }

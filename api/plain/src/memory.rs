@@ -1,6 +1,6 @@
 //! Reserves memory for responses before they are handed to HTTP, which cannot drop them.
 
-use godwit_http::budget::{Exhausted, Reservation, Stage};
+use godwit_budget::{Exhausted, Reservation, Stage};
 use prost::Message;
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use client::grpc::PageBudget;
 use futures_util::{StreamExt, stream};
-use godwit_http::budget::Slot;
+use godwit_budget::Slot;
 use godwit_http::grpc::Messages;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -82,7 +82,7 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use godwit_http::budget::{Budget, Stage, Window};
+    use godwit_budget::{Budget, Stage, Window};
 
     use super::*;
     use crate::proto::{Event, WatchResponse};

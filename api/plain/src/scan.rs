@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::grpc::PageBudget;
 use client::proto as wire;
 use client::{KeyRange, ReadError, Scan, Snapshot, SnapshotToken};
-use godwit_http::budget::{Reservation, Stage};
+use godwit_budget::{Reservation, Stage};
 use prost::Message;
 use tokio::time::timeout;
 

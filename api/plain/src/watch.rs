@@ -8,7 +8,7 @@ use client::{
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use godwit_http::budget::{Stage, Window};
+use godwit_budget::{Stage, Window};
 use godwit_http::grpc::Messages;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};

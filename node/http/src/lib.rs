@@ -1,8 +1,7 @@
-//! What a host's front ends share: the memory [`budget`], the [`connection`]s and the JSON [`gateway`] of both APIs,
-//! and the small [`server`] of the console and the metrics. It knows no API, host or account of a user.
+//! What a host's front ends share: the [`meter`] of each call's memory, the [`connection`]s and the JSON [`gateway`] of
+//! both APIs, and the small [`server`] of the console and the metrics. It knows no API, host or account of a user.
 
 mod base64_check;
-pub mod budget;
 pub mod connection;
 mod cork;
 pub mod cost;
@@ -46,19 +45,6 @@ pub fn response(status: StatusCode, content_type: &'static str, body: impl Into<
     let content_type = HeaderValue::from_static(content_type);
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
-}
-
-/// Keeps `guard` for as long as any part of `bytes`.
-pub fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
-    struct Guarded<G>(Bytes, G);
-
-    impl<G> AsRef<[u8]> for Guarded<G> {
-        fn as_ref(&self) -> &[u8] {
-            &self.0
-        }
-    }
-
-    Bytes::from_owner(Guarded(bytes, guard))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

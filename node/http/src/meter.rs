@@ -1,4 +1,4 @@
-//! Passes an HTTP call through the [budget](crate::budget): its state, its request, and its unsent response.
+//! Passes an HTTP call through the [budget](godwit_budget): its state, its request, and its unsent response.
 //!
 //! A request without room is refused and never waits. Its bytes would pile up in HTTP/2's buffers, and take the
 //! connection's window from the requests that could finish. A response is only counted here: a service reserves
@@ -15,10 +15,10 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::budget::{Account, AwaitingClient, Exhausted, Reservation, SMALL_BYTES, Stage};
 use crate::cost::{Scanner, Shape};
 use crate::failure::Reason;
-use crate::{Response, grpc, http2, lock, with_guard};
+use crate::{Response, grpc, http2, lock};
+use godwit_budget::{Account, AwaitingClient, Exhausted, Reservation, SMALL_BYTES, Stage, with_guard};
 
 /// The task, headers and buffers of a call, roughly.
 const CALL_BYTES: usize = 12 << 10;
@@ -167,7 +167,7 @@ impl HttpBody for Upload {
             let added = scanner.feed(piece).map_err(Status::from);
             // A refused request must not make others fail while its error is on the way.
             added
-                .and_then(|bytes| Ok(reservation.try_grow(bytes)?))
+                .and_then(|bytes| reservation.try_grow(bytes).map_err(no_memory))
                 .inspect_err(|_| reservation.resize(0))?;
         }
         polled
@@ -227,5 +227,52 @@ impl HttpBody for Download {
         exact.map_or_else(SizeHint::new, |bytes| {
             SizeHint::with_exact(bytes + self.rest.len() as u64)
         })
+    }
+}
+
+/// The account among the extensions of a request.
+pub fn account_of(extensions: &http::Extensions) -> Result<Account, Status> {
+    let account = extensions.get().cloned();
+    account.ok_or_else(|| Status::internal("the call has no memory account"))
+}
+
+/// The answer to a call for which there was no memory.
+pub fn no_memory(error: Exhausted) -> Status {
+    Reason::NoMemory.status(tonic::Code::Unavailable, error.to_string())
+}
+
+/// Gives a response another form, in the account's [turn](Account::convert).
+pub async fn convert<T: Send + 'static>(
+    account: &Account,
+    message: Bytes,
+    convert: impl FnOnce(Bytes) -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
+    let converted = account.convert(message, convert).await;
+    converted.unwrap_or_else(|| Err(Status::internal("the conversion of the response was interrupted")))
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_budget::Budget;
+
+    use super::*;
+
+    #[test]
+    fn a_watch_beyond_the_calls_of_its_connection_is_told_that_limit() {
+        let account = Budget::new(0, usize::MAX).open("ann", None);
+        let admit = |path: &str| {
+            let mut request = http::Request::post(path)
+                .body(tonic::body::Body::empty())
+                .unwrap();
+            Meter::admit(account.clone(), Encoding::Json, &mut request)
+        };
+        let open = Vec::from_iter((0..20_000).map_while(|_| admit("/v3/watch").ok()));
+        assert_eq!(open.len(), 15_360);
+        let refusal = admit("/v3/watch").err().unwrap().to_string();
+        assert!(
+            refusal.contains("too many watches") && refusal.contains("15360"),
+            "{refusal}"
+        );
+        assert!(admit("/v3/kv/put").is_ok());
     }
 }

@@ -8,7 +8,7 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use client::proto::TenantUsage;
-use godwit_http::budget::Usage;
+use godwit_budget::Usage;
 
 use super::Host;
 use crate::sync;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use placement::ShardId;
 use prometheus::IntCounter;
 use raft::{

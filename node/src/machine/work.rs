@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use godwit_http::budget::{Account, Ticket, Turn};
+use godwit_budget::{Account, Ticket, Turn};
 use raft::Env;
 use storage::slice::Slice;
 

@@ -1,6 +1,6 @@
 //! Resources that can run out, with their limits, and Prometheus' standard process metrics.
 
-use godwit_http::budget::Stage;
+use godwit_budget::Stage;
 
 use super::families::Families;
 use crate::host::{Host, open_files_max};

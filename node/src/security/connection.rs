@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use client::ByteStream;
 use futures_util::task::AtomicWaker;
-use godwit_http::budget::{Account, Socket};
+use godwit_budget::{Account, Socket};
 use godwit_net::{Demoted, TooManyConnections};
 use godwit_tls::Certificate;
 use godwit_tls::rustls::pki_types::CertificateDer;

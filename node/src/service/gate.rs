@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use client::AdminClient;
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use godwit_http::{TEXT, failure, response};
 use godwit_net::{Rank, TooManyConnections};
 use http::{Extensions, HeaderValue, Request, Response, StatusCode};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use godwit_budget::Stage;
 use godwit_http::Response;
-use godwit_http::budget::Stage;
 use godwit_http::cost::Schema;
 use godwit_http::failure::refusal;
 use godwit_http::gateway::http_status;
@@ -25,7 +25,7 @@ const NATIVE_PREFIX: &str = "/godwit.v1.";
 /// Those of the front ends' services.
 pub(super) type Schemas = Arc<[&'static Schema]>;
 
-/// Serves an authorized request, which gets its [`Account`](godwit_http::budget::Account) as an extension.
+/// Serves an authorized request, which gets its [`Account`](godwit_budget::Account) as an extension.
 pub(super) async fn serve(
     host: Host,
     schemas: Schemas,

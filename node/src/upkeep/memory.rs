@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use godwit_http::budget::{EVICTION_INTERVAL, Pressure};
+use godwit_budget::{EVICTION_INTERVAL, Pressure};
 
 use super::memory_relief::relieve_memory;
 use super::space::{Resource, tell_neighbours};

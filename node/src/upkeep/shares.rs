@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use godwit_http::budget::{Account, Resource};
+use godwit_budget::{Account, Resource};
 
 use crate::host::{Host, Kept, NATIVE_TENANT, keyspace_tenant};
 

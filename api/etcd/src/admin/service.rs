@@ -62,7 +62,7 @@ impl Keyspaces for Service {
 
     async fn image(&self, request: Request<ImageRequest>) -> Result<Response<home::Blobs>, Status> {
         let actor = godwit_node::security::Actor::of(request.extensions());
-        let account = godwit_http::budget::Account::of(request.extensions())?;
+        let account = godwit_http::meter::account_of(request.extensions())?;
         let caller = Caller::operator(self.store(request.into_inner().shard)?, actor, account)?;
         let blobs = caller.image().await?;
         Ok(godwit_http::grpc::stream_response(
@@ -71,7 +71,7 @@ impl Keyspaces for Service {
     }
 
     async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<Events>, Status> {
-        let account = godwit_http::budget::Account::of(request.extensions())?;
+        let account = godwit_http::meter::account_of(request.extensions())?;
         let ChangesRequest { shard, after } = request.into_inner();
         let call = Call::Events(EventsRequest {
             key: vec![0].into(),
@@ -126,7 +126,7 @@ impl Keyspaces for Service {
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteReply>, Status> {
         let actor = godwit_node::security::Actor::of(request.extensions());
-        let account = godwit_http::budget::Account::of(request.extensions())?;
+        let account = godwit_http::meter::account_of(request.extensions())?;
         let ExecuteRequest { shard, path, request } = request.into_inner();
         let method = Method::at_path(&path).ok_or(Error::Unsupported(path))?;
         crate::codec::SCHEMA.check(method.path(), &request)?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use godwit_node::host::Host;
 use godwit_node::security::Verb::{self, Read, Write};
 use godwit_node::security::{Actor, Connection, Denied, Event, Rights, User};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use godwit_node::security::Actor;
 use http::HeaderMap;
 use placement::auth::Mode;

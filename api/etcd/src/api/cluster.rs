@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::proto::MoveHomeRequest;
 use client::proto::admin_client::AdminClient;
 use futures_util::future::join_all;
-use godwit_http::budget::Stage;
+use godwit_budget::Stage;
 use placement::HostId;
 use tokio::time::timeout;
 use tonic::Status;

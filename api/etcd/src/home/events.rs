@@ -8,7 +8,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use godwit_http::budget::Stage;
+use godwit_budget::Stage;
 use storage::shard::keyspace::{self, EncodedEvents, EventWalk, Interval, Previous};
 use storage::shard::{ShardStore, from_memory};
 use storage::slice::Slice;

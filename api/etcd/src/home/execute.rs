@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use godwit_http::budget::Stage;
+use godwit_budget::Stage;
 use godwit_node::host::{Growth, LocalRead, LocalShard, Shortage};
 use placement::HostId;
 use storage::shard::admission::check_command;

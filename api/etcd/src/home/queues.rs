@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use godwit_http::budget::{Account, Stage};
+use godwit_budget::{Account, Stage};
 use godwit_node::host::Host;
 use godwit_node::keyspace::{CONFIRM_TIMEOUT, ELECTION_WAIT, Lane, Outcomes, Turn, commit_batch, turns_max};
 use placement::{HostId, ReplicaId, ShardId};
@@ -52,7 +52,7 @@ impl Store {
             .await
             .map_err(|_| Error::Overloaded)?;
         // The command stays queued if its call is cancelled.
-        let command = godwit_http::with_guard(command, room);
+        let command = godwit_budget::with_guard(command, room);
         let (responder, outcome) = oneshot::channel();
         let queued = (command, Arc::downgrade(&decoded), responder);
         if let Some(turn) = self.queues.writes.push(queued, turns_max(host, self.shard)) {

@@ -8,7 +8,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
-use godwit_http::budget::{Account, NEGLIGIBLE_BYTES, Reservation, Stage};
+use godwit_budget::{Account, NEGLIGIBLE_BYTES, Reservation, Stage};
 use godwit_node::host::Host;
 use storage::shard::from_memory;
 use storage::shard::keyspace::{self, RESPONSE_BYTES_MAX, SlicedRead};

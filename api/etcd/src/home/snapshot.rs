@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use godwit_budget::{Reservation, Stage};
 use godwit_etcdfile::{Contents, Outline};
-use godwit_http::budget::{Reservation, Stage};
 use storage::shard::keyspace::{self, PinnedPair, SlicedRead};
 use storage::slice::Slice;
 use tokio::sync::mpsc;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use bytes::{Buf, Bytes};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use godwit_http::budget::{Account, SMALL_BYTES, Stage};
+use godwit_budget::{Account, SMALL_BYTES, Stage};
 use godwit_http::gateway::{self, Documents, ReadError, TrailingBits, http_status};
 use godwit_http::{JSON, TEXT, response};
 use godwit_node::keyspace::Pace;
@@ -101,7 +101,7 @@ async fn call(
         return Err(Error::ExceedsMemory(account.budget().reservation_bytes_max()));
     }
     let payer = account.clone();
-    let converted = account.convert(message, move |message| {
+    let converted = godwit_http::meter::convert(&account, message, move |message| {
         let _converting = payer.charge(Stage::Response, bytes);
         to_json(message)
     });
@@ -218,7 +218,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        let account = godwit_http::budget::Budget::new(0, usize::MAX).open("", None);
+        let account = godwit_budget::Budget::new(0, usize::MAX).open("", None);
         let (of, options) = (descriptor(Method::Watch).output(), SerializeOptions::new());
         for count in [0, 1, 50] {
             let message = encode(&pb::WatchResponse {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use godwit_http::budget::{Account, NEGLIGIBLE_BYTES, Stage};
+use godwit_budget::{Account, NEGLIGIBLE_BYTES, Stage};
 use godwit_http::cost::Cost;
 use godwit_http::grpc::stream_response;
 use tonic::body::Body;
@@ -125,7 +125,7 @@ fn meter_inflated(requests: Messages, account: &Account, method: Method) -> Mess
         room.try_grow(cost.memory_bytes().saturating_sub(room.bytes()))?;
         if method.is_streaming() && message.len() > NEGLIGIBLE_BYTES {
             let queued = account.try_reserve(Stage::Upload, cost.memory_bytes())?;
-            return Ok(godwit_http::with_guard(message, queued));
+            return Ok(godwit_budget::with_guard(message, queued));
         }
         Ok(message)
     });

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use client::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
-use godwit_http::budget::Stage;
+use godwit_budget::Stage;
 use godwit_http::connection::{self, ConnectionError};
 use godwit_http::meter::{self, Encoding, Meter};
 use godwit_net::incoming;

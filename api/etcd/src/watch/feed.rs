@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use client::KeyRange;
-use godwit_http::budget::{Stage, Window};
+use godwit_budget::{Stage, Window};
 use godwit_node::keyspace::{Audience, Listener, Pace, Ranges, Share, View, fan_out};
 use tokio::sync::{Notify, watch};
 

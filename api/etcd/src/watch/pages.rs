@@ -1,7 +1,7 @@
 //! Pages of events from the home, taken apart in slices.
 
 use bytes::Bytes;
-use godwit_http::budget::{Account, Reservation, Stage};
+use godwit_budget::{Account, Reservation, Stage};
 use godwit_node::keyspace::{Excerpt, Heading, Pace, Page, View};
 use storage::shard::keyspace::take_event;
 

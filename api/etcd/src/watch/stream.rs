@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
-use godwit_http::budget::{Reservation, SMALL_BYTES, Stage, Window};
+use godwit_budget::{Reservation, SMALL_BYTES, Stage, Window};
 use godwit_http::grpc::append_in_slices;
 use godwit_node::keyspace::Excerpt;
 use godwit_node::security::Rights;

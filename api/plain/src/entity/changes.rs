@@ -10,7 +10,7 @@ use client::entity::{Batch, Entity, EntityChanges, ResumeToken};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll};
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
-use godwit_http::budget::{Account, Reservation, Stage, Window};
+use godwit_budget::{Account, Reservation, Stage, Window};
 use godwit_http::failure::Details;
 use godwit_http::grpc::Messages;
 use godwit_http::meter::admit_inner_watch;
@@ -207,7 +207,7 @@ pub(crate) fn open_many(
     let (metadata, extensions, calls) = request.into_parts();
     let mut shared = Shared {
         proxy: proxy.clone(),
-        account: Account::of(&extensions)?,
+        account: godwit_http::meter::account_of(&extensions)?,
         head: Request::from_parts(metadata, extensions, ()),
         replies: SelectAll::new(),
         running: Running::default(),

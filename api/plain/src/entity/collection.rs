@@ -5,7 +5,7 @@ use client::SnapshotToken;
 use client::entity::{Change, Collection, CollectionFrom, CollectionPage, CollectionWatch};
 use client::grpc::PageBudget;
 use futures_util::future::BoxFuture;
-use godwit_http::budget::{Stage, Window};
+use godwit_budget::{Stage, Window};
 use godwit_http::grpc::Messages;
 use prost::Message;
 

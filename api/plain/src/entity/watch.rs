@@ -3,7 +3,7 @@
 //! once it has room.
 
 use client::entity::{Change, Entity, EntityUpdate, EntityWatch, Pair};
-use godwit_http::budget::{Exhausted, Slot, Stage, Window};
+use godwit_budget::{Exhausted, Slot, Stage, Window};
 use godwit_http::grpc::Messages;
 use tokio::time::timeout;
 use tonic::{Request, Status};

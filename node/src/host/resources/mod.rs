@@ -11,7 +11,7 @@ mod work;
 
 use std::sync::Arc;
 
-use godwit_http::budget::{Account, Budget};
+use godwit_budget::{Account, Budget};
 use godwit_net::ConnectionLimit;
 use placement::ShardId;
 use shard_account::ShardAccount;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use godwit_http::budget::{Account, Budget};
+use godwit_budget::{Account, Budget};
 use placement::ShardId;
 use tokio::sync::watch;
 

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use godwit_budget::Resource;
 use godwit_control::proto::Headroom;
-use godwit_http::budget::Resource;
 use placement::{HostId, ShardId};
 
 use super::space::NOTICE_LIFE;

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use futures_util::future::BoxFuture;
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use storage::slice::Slice;
 
 use crate::host::Host;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use godwit_http::budget::{Slot, Window};
+use godwit_budget::{Slot, Window};
 
 use super::page::{Excerpt, Pace, Page, Run, View};
 use super::ranges::Ranges;
@@ -186,7 +186,7 @@ mod tests {
 
     use client::KeyRange;
     use client::proto::{Event, KeyValue, WatchEvents};
-    use godwit_http::budget::{Account, Budget, Stage};
+    use godwit_budget::{Account, Budget, Stage};
     use prost::Message;
 
     use super::super::page::Heading;

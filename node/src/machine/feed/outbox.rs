@@ -13,7 +13,7 @@ use client::grpc::MESSAGE_BYTES_MAX;
 use client::proto::watch_reply::Reply;
 use client::proto::{Error, WatchEnded, WatchEvents, WatchReply, WatchStarted};
 use futures_util::{Stream, stream};
-use godwit_http::budget::{Account, Slot, Stage, Window};
+use godwit_budget::{Account, Slot, Stage, Window};
 use godwit_http::grpc::append_in_slices;
 use prost::Message;
 use storage::slice;
@@ -164,7 +164,7 @@ impl Outbox {
     #[cfg(test)]
     pub(super) fn with_own_budget(bytes_max: u64) -> (Self, Outgoing) {
         Self::new(
-            godwit_http::budget::Budget::new(0, usize::MAX).open("", None),
+            godwit_budget::Budget::new(0, usize::MAX).open("", None),
             bytes_max,
         )
     }

@@ -3,7 +3,7 @@
 //! A [`Page`] keeps each event's previous value apart from the rest. Joined, the two encodings are those of the whole
 //! event, so an [`Excerpt`] for any watch is made by copying bytes, and its size is known before.
 
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use storage::slice::Slice;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use godwit_http::budget::{Account, Claim, Exhausted, Reservation, Stage};
+use godwit_budget::{Account, Claim, Exhausted, Reservation, Stage};
 
 /// Longer keys are not covered by the limit on the number of watches.
 const KEY_BYTES_FREE: usize = 512;
@@ -47,7 +47,7 @@ pub enum TooManyWatches {
 
 #[cfg(test)]
 mod tests {
-    use godwit_http::budget::Budget;
+    use godwit_budget::Budget;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Keeps a shard's entries within the limits of [`storage::shard::admission`].
 
 use client::proto::{Code, Reply};
-use godwit_http::budget::{NEGLIGIBLE_BYTES, Reservation, Stage};
+use godwit_budget::{NEGLIGIBLE_BYTES, Reservation, Stage};
 use storage::shard::admission::{Field, Rejection, Workload};
 use storage::shard::intents::{StepOutcome, Validity};
 use storage::shard::{Limits, from_memory};

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::proto::{ClientFrame, Hello, Request, ServerFrame};
-use godwit_http::budget::{Account, Reservation};
+use godwit_budget::{Account, Reservation};
 use godwit_net::TooManyConnections;
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use client::proto::ClientFrame;
-use godwit_http::budget::{Account, Reservation, SMALL_BYTES, Stage};
+use godwit_budget::{Account, Reservation, SMALL_BYTES, Stage};
 use godwit_http::cost::{Schema, Shape};
 use prost::Message;
 use tokio::io::AsyncRead;

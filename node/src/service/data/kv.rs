@@ -8,7 +8,7 @@ use client::proto::kv_server::{Kv, KvServer};
 use client::proto::{
     Code, Hello, Reply, ReserveShardReply, ReserveShardRequest, ShardMapReply, ShardMapRequest, UnaryRequest,
 };
-use godwit_http::budget::{Account, Stage};
+use godwit_budget::{Account, Stage};
 use tonic::{Request, Response, Status};
 
 use super::authorize::Guard;
@@ -72,7 +72,9 @@ impl KvService {
             false => hello.origin,
         };
         Ok(Caller {
-            _names: account.try_reserve(Stage::Call, origin.len() + hello.user_id.len())?,
+            _names: account
+                .try_reserve(Stage::Call, origin.len() + hello.user_id.len())
+                .map_err(godwit_http::meter::no_memory)?,
             actor,
             origin_id: self.host.profiler().map(|profiler| profiler.origin(&origin)),
             origin,
@@ -106,7 +108,7 @@ impl Kv for KvService {
     async fn call(&self, request: Request<UnaryRequest>) -> Result<Response<Reply>, Status> {
         let timeout = request.metadata().get(TIMEOUT_HEADER);
         let timeout = timeout.and_then(|value| parse_timeout(value.as_bytes()));
-        let account = Account::of(request.extensions())?;
+        let account = godwit_http::meter::account_of(request.extensions())?;
         let actor = Actor::of(request.extensions());
         let request = request.into_inner();
         let mut hello = request.hello.unwrap_or_default();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use client::proto::{Reply, ServerFrame};
-use godwit_http::budget::{Account, Reservation, Stage};
+use godwit_budget::{Account, Reservation, Stage};
 use prost::Message;
 use tokio::sync::{Notify, mpsc};
 
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     fn channel() -> (Replies, Answers) {
-        Replies::channel(godwit_http::budget::Budget::new(1 << 30, usize::MAX).open("", None))
+        Replies::channel(godwit_budget::Budget::new(1 << 30, usize::MAX).open("", None))
     }
 
     fn replies(ids: std::ops::Range<u64>) -> Vec<Reply> {

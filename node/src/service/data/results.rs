@@ -9,7 +9,7 @@ use client::proto::action_result::Result as Acted;
 use client::proto::reply::Result as Answer;
 use client::proto::request::Op;
 use client::proto::{ActionResult, Code, KeyValue, Reply, Request};
-use godwit_http::budget::{Exhausted, Reservation, SMALL_BYTES, Stage, Ticket};
+use godwit_budget::{Exhausted, Reservation, SMALL_BYTES, Stage, Ticket};
 use prost::Message;
 use storage::shard::{ScanPage, from_memory};
 use storage::slice::Slice;

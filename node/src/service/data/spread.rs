@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use client::proto::request::Op;
 use client::proto::{Code, Get, History, Reply, Request};
+use godwit_budget::{Reservation, Stage};
 use godwit_control::profiler::OriginId;
-use godwit_http::budget::{Reservation, Stage};
 use godwit_http::cost::Cost;
 use placement::ShardId;
 use prost::Message;

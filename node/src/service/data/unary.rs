@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::proto::request::Op;
 use client::proto::{Code, Mutation, Reply, Request, ShardRoute, UnaryRequest};
-use godwit_http::budget::{Account, Exhausted, Stage};
+use godwit_budget::{Account, Exhausted, Stage};
 use placement::ShardId;
 use prost::Message;
 

@@ -8,7 +8,6 @@ use client::proto::watch_call::Call;
 use client::proto::watch_server::{Watch, WatchServer};
 use client::proto::{Code, WatchCall, WatchFrame, WatchReplies};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use godwit_http::budget::Account;
 use godwit_http::grpc::{Messages, stream_response};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -41,7 +40,7 @@ impl Watch for WatchService {
         request: Request<Streaming<WatchFrame>>,
     ) -> Result<Response<Messages<WatchReplies>>, Status> {
         let rights = WatchRights::new(self.host.clone(), Actor::of(request.extensions()));
-        let account = Account::of(request.extensions())?;
+        let account = godwit_http::meter::account_of(request.extensions())?;
         let mut frames = request.into_inner();
         let first = frames.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("an empty stream"))?;

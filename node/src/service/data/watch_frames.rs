@@ -4,7 +4,7 @@ use bytes::Bytes;
 use client::grpc::{MESSAGE_BYTES_MAX, paginate};
 use client::proto::watch_reply::Reply;
 use client::proto::{WatchEvents, WatchReplies, WatchReply};
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use prost::Message;
 use tonic::Status;
 
@@ -19,7 +19,7 @@ pub(super) async fn split_encoded(account: Account, frame: Bytes) -> Result<Vec<
             frames.iter().map(|frame| Bytes::from(frame.encode_to_vec())),
         ))
     };
-    account.convert(frame, convert).await
+    godwit_http::meter::convert(&account, frame, convert).await
 }
 
 /// The same replies in frames that fit. A reply is divided only if it cannot fit alone.

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use client::KeyRange;
 use client::proto::Event;
-use godwit_http::budget::Account;
+use godwit_budget::Account;
 use storage::shard::{ChangeQuery, ChangeWalk, KeyValue, PageEnd, ReadError, ShardStore, Walked};
 use storage::slice::Slice;
 
@@ -176,7 +176,7 @@ pub(super) fn page_bytes_max(config: &WatchConfig) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use godwit_http::budget::Budget;
+    use godwit_budget::Budget;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::KeyRange;
 use client::proto::{Code, Error};
-use godwit_http::budget::{Account, Reservation, Stage};
+use godwit_budget::{Account, Reservation, Stage};
 use storage::shard::{PageEnd, ReadError};
 use tokio::time::{Instant, MissedTickBehavior};
 

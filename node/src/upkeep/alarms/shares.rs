@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use bytesize::ByteSize;
 use client::proto::Alarm;
-use godwit_http::budget::{Resource, Usage};
+use godwit_budget::{Resource, Usage};
 
 use crate::host::{AlarmKind, Host};
 

@@ -268,7 +268,7 @@ impl Budget {
     }
 
     /// Records that work was delayed or refused, which allows evictions.
-    pub(crate) fn note_shortage(&self, stage: Stage) {
+    pub fn note_shortage(&self, stage: Stage) {
         self.shortages.fetch_add(1, SeqCst);
         self.pools[stage as usize].was_short.store(true, SeqCst);
     }

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
-use tonic::Status;
 
 use super::account::{Account, SMALL_BYTES};
 use super::pools::{Held, Stage};
@@ -158,13 +157,14 @@ impl Account {
     }
 
     /// Gives a response another form. Unless it is small, that is one long step on a blocking thread.
+    /// `None` if that thread was interrupted.
     pub async fn convert<T: Send + 'static>(
         &self,
         message: Bytes,
-        convert: impl FnOnce(Bytes) -> Result<T, Status> + Send + 'static,
-    ) -> Result<T, Status> {
+        convert: impl FnOnce(Bytes) -> T + Send + 'static,
+    ) -> Option<T> {
         if message.len() <= SMALL_BYTES {
-            return convert(message);
+            return Some(convert(message));
         }
         let cost = CONVERSION_COST * message.len() as u64;
         let room = self.take(Stage::Response, Stage::Response, message.len());
@@ -177,10 +177,8 @@ impl Account {
             });
             step.await
         });
-        match converting.await {
-            Ok((converted, _room)) => converted,
-            Err(_) => Err(Status::internal("the conversion of the response was interrupted")),
-        }
+        let (converted, _room) = converting.await.ok()?;
+        Some(converted)
     }
 
     /// The cost of all of the tenant's steps so far.
@@ -362,7 +360,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::budget::Budget;
+    use crate::Budget;
 
     const SLICE_COST: u64 = 1 << 20;
 
@@ -493,7 +491,7 @@ mod tests {
     async fn a_long_conversion_waits_for_its_turn_and_leaves_the_runtime() {
         let (account, here) = (busy(&budget(), "a"), std::thread::current().id());
         let convert =
-            |bytes: usize| account.convert(vec![0_u8; bytes].into(), |_| Ok(std::thread::current().id()));
+            |bytes: usize| account.convert(vec![0_u8; bytes].into(), |_| std::thread::current().id());
         let (turn, before) = (account.ticket().turn().await, account.work());
         assert_eq!(convert(SMALL_BYTES).await.unwrap(), here);
         let mut long = std::pin::pin!(convert(SMALL_BYTES + 1));

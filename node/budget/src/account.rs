@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tonic::Status;
 
 use super::pools::{Budget, Held, Stage, Waiter};
 use super::shares::{Claim, Resource};
@@ -34,12 +33,6 @@ pub trait Socket: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this client's share of the host's memory is in use; try again")]
 pub struct Exhausted;
-
-impl From<Exhausted> for Status {
-    fn from(error: Exhausted) -> Self {
-        crate::failure::Reason::NoMemory.status(tonic::Code::Unavailable, error.to_string())
-    }
-}
 
 /// One connection's use of the budget, for one tenant.
 #[derive(Clone)]
@@ -84,14 +77,6 @@ impl Account {
             transferred_bytes: 0.into(),
             slow_intervals: 0.into(),
         }))
-    }
-
-    /// The account among the extensions of a request.
-    pub fn of(extensions: &http::Extensions) -> Result<Self, Status> {
-        extensions
-            .get()
-            .cloned()
-            .ok_or_else(|| Status::internal("the call has no memory account"))
     }
 
     /// The budget that it draws on.
@@ -335,7 +320,7 @@ impl Reservation {
     /// Takes the size of `bytes`, and lasts as long as any part of them.
     pub fn attach(mut self, bytes: Bytes) -> Bytes {
         self.resize(bytes.len());
-        crate::with_guard(bytes, self)
+        with_guard(bytes, self)
     }
 
     fn set(&mut self, bytes: usize) {
@@ -364,4 +349,17 @@ impl Drop for AwaitingClient {
     fn drop(&mut self) {
         self.0.0.awaited.fetch_sub(1, SeqCst);
     }
+}
+
+/// Keeps `guard` for as long as any part of `bytes`.
+pub fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<G>(Bytes, G);
+
+    impl<G> AsRef<[u8]> for Guarded<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+
+    Bytes::from_owner(Guarded(bytes, guard))
 }

@@ -22,8 +22,16 @@ mod tests;
 mod turns;
 mod window;
 
-pub use account::{Account, AwaitingClient, Exhausted, NEGLIGIBLE_BYTES, Reservation, SMALL_BYTES, Socket};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use account::{
+    Account, AwaitingClient, Exhausted, NEGLIGIBLE_BYTES, Reservation, SMALL_BYTES, Socket, with_guard,
+};
 pub use pools::{Budget, EVICTION_INTERVAL, Pressure, Stage};
 pub use shares::{Claim, Resource, Usage};
 pub use turns::{Ticket, Turn};
 pub use window::{Slot, Window};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

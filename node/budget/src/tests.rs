@@ -6,7 +6,6 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::meter::{Encoding, Meter};
 
 const MIB: usize = 1 << 20;
 const STAGE: Stage = Stage::Response;
@@ -204,23 +203,4 @@ fn a_higher_limit_serves_the_waiters() {
     assert!((&mut waiter).now_or_never().is_none());
     budget.resize(2_000 * MIB);
     assert!(waiter.now_or_never().is_some());
-}
-
-#[test]
-fn a_watch_beyond_the_calls_of_its_connection_is_told_that_limit() {
-    let account = Budget::new(0, usize::MAX).open("ann", None);
-    let admit = |path: &str| {
-        let mut request = http::Request::post(path)
-            .body(tonic::body::Body::empty())
-            .unwrap();
-        Meter::admit(account.clone(), Encoding::Json, &mut request)
-    };
-    let open = Vec::from_iter((0..20_000).map_while(|_| admit("/v3/watch").ok()));
-    assert_eq!(open.len(), 15_360);
-    let refusal = admit("/v3/watch").err().unwrap().to_string();
-    assert!(
-        refusal.contains("too many watches") && refusal.contains("15360"),
-        "{refusal}"
-    );
-    assert!(admit("/v3/kv/put").is_ok());
 }
