@@ -589,8 +589,29 @@ impl Look<'_> {
         if !leader.membership.is_uniform() {
             return self.order_switch();
         }
+        if let Some(fence) = self.fence_late_learner(leader, dst) {
+            return fence;
+        }
         let step = self.dropped(leader, dst, MigrationState::CleaningDst);
         step.unwrap_or_else(|| self.order_removal(leader, dst))
+    }
+
+    /// A learner that was never seen may still come: its entry can be uncommitted, or its order delayed. Committing
+    /// the present voters again excludes both, since either names the membership before that entry.
+    fn fence_late_learner(&self, leader: &LeaderView, dst: Placed) -> Option<Action> {
+        let membership = &leader.membership;
+        let was_seen = membership.has(dst.replica) || self.shard.replicas.contains_key(&dst.replica);
+        if was_seen || membership.migration == Some(self.migration.id) {
+            return None;
+        }
+        Some(match membership.votes(leader.replica) {
+            true => Action::SetVoters {
+                voters: membership.voters.iter().flatten().copied().collect(),
+                conf_ver: membership.conf_ver,
+                migration: self.migration.id,
+            },
+            false => self.hand_over(leader),
+        })
     }
 
     fn split(&self) -> Action {

@@ -1,6 +1,7 @@
 //! Debris: replicas that exist without being wanted; and replicas that are wanted and were never made.
 //!
-//! An order that was delayed until after its migration ended can leave a learner or an empty replica behind. While a
+//! An order that was delayed until after its migration ended can leave an empty replica behind, or a learner if
+//! the controller was of release 0.6. While a
 //! shard has no migration under way, everything that the log does not know is debris, because a member enters the log's
 //! copy no later than its migration ends. A voter is never debris: the log is then behind the shard, and must not act.
 //!

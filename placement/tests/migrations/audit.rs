@@ -98,7 +98,7 @@ impl Audit {
             for disk in disks.values() {
                 // A delayed order may add a destroyed learner back; a voter, or a member that the log knows, never.
                 let mut doomed = disk.tombstones.intersection(&members);
-                let lost = doomed.find(|id| group.membership.votes(**id) || shard.replicas.contains_key(id));
+                let lost = doomed.find(|id| group.membership.has(**id) || shard.replicas.contains_key(id));
                 // A recovery marks a member that was never made as destroyed, so that it never will be.
                 let active = shard.active.and_then(|id| placement.migration(id));
                 let is_recovered = active.is_some_and(|active| active.kind == MigrationKind::Recover);

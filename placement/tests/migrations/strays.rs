@@ -29,6 +29,20 @@ fn nothing_is_asked_of_a_host_that_is_down() {
     assert_eq!(strays(&cluster.placement, &seen), []);
 }
 
+/// A controller of release 0.6 leaves one behind if it aborts a move just before the learner is added.
+#[test]
+fn a_learner_that_the_log_does_not_know_is_removed() {
+    let mut cluster = Cluster::new(4, 4, 1, limits(), 7);
+    cluster.round(Duties::Migrations);
+    let mut controller = cluster.controller.take().expect("a controller");
+    let mut seen = cluster.observe(&mut controller, SHARD);
+    assert_eq!(strays(&cluster.placement, &seen), []);
+    let replica = ReplicaId(77);
+    seen.leader.as_mut().unwrap().membership.learners.insert(replica);
+    let removal = Action::RemoveReplica { replica };
+    assert_eq!(strays(&cluster.placement, &seen), [removal]);
+}
+
 /// Its host was dead when the shard began, and is back.
 #[test]
 fn a_first_replica_that_was_left_out_is_made() {
