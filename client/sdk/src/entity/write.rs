@@ -24,6 +24,10 @@ impl Client {
     #[doc(hidden)]
     pub const RESTORE_USER: &str = "godwit-restore";
 
+    /// The user of an import's requests. As with a restore, later appends sort after the appended keys that it brings.
+    #[doc(hidden)]
+    pub const IMPORT_USER: &str = "godwit-import";
+
     /// A handle that is served where the restore with this id has closed the cluster.
     #[doc(hidden)]
     #[must_use]
