@@ -23,6 +23,13 @@ pub fn told_to_end() -> io::Result<impl Future<Output = &'static str> + Send> {
     })
 }
 
+/// The signals that this process ignores: one bit for each, from 1 on.
+pub fn ignored_signals() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    u64::from_str_radix(mask.trim(), 16).ok()
+}
+
 /// Raises the soft limit of open files to the hard one.
 ///
 /// # Errors

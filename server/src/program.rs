@@ -105,7 +105,7 @@ fn report(error: &(dyn std::error::Error + 'static)) -> u8 {
             | VerbError::NeedsEntity(_)
             | VerbError::PassiveWithoutEntity,
         ) => USAGE,
-        Some(VerbError::Backup(verbs::BackupError::Interrupted(signal))) => 128 + *signal as u8,
+        Some(VerbError::Backup(godwit_jobs::BackupError::Interrupted(signal))) => 128 + *signal as u8,
         _ => 1,
     };
     notice(error);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use client::{AdminError, ConnectError, MutationError, ReadError, WatchError};
-use godwit_backup::{ChainError, CreateError, Faults, ManifestError, RestoreError};
+use godwit_jobs::{BackupError, KeyspaceError};
 
 use super::init::SplitFileError;
 use super::text::{counted, without_address};
@@ -188,24 +188,23 @@ pub enum VerbError {
         /// What is wrong, and on which line.
         source: SplitFileError,
     },
-    /// A backup was not made.
-    #[error("no backup was made: {0}")]
-    BackupCreate(#[from] CreateError),
-    /// A backup to go on from cannot be used.
-    #[error("cannot use that backup as the base: {0}")]
-    BackupBase(#[from] ManifestError),
-    /// A backup is not whole, or is no chain.
+    /// A backup was not made, read or restored.
     #[error(transparent)]
-    BackupFaults(#[from] Faults),
-    /// A backup was not restored, or not all of it.
-    #[error(transparent)]
-    BackupRestore(#[from] RestoreError),
-    /// A stream, a data directory or the settings of a backup cannot be used.
-    #[error(transparent)]
-    Backup(#[from] super::BackupError),
+    Backup(#[from] BackupError),
     /// A keyspace was not listed, changed or copied.
     #[error(transparent)]
-    Keyspace(#[from] super::KeyspaceError),
+    Keyspace(#[from] KeyspaceError),
+    /// The cluster has no such keyspace.
+    #[error("there is no keyspace {0:?}; `godwit keyspace list` shows them")]
+    NoKeyspace(String),
+    /// Nobody has confirmed the loss of a keyspace's keys.
+    #[error("keyspace {name} {contents}, and was not dropped; confirm with --yes")]
+    NotDropped {
+        /// The keyspace.
+        name: String,
+        /// What it holds.
+        contents: String,
+    },
     /// The call was answered, and the answer could not be printed.
     #[error("the request succeeded, but its output cannot be written: {0}")]
     Print(#[from] io::Error),
@@ -224,12 +223,6 @@ pub enum VerbError {
     /// A migration that was waited for ended without its effect.
     #[error("migration {0} was aborted; `godwit admin history --migration {0}` says why")]
     MigrationAborted(u64),
-    /// The backups may be intact, but do not follow each other.
-    #[error("{0}. Name the full backup first, then each of its incremental backups in order")]
-    BackupOrder(ChainError),
-    /// The user lacks the role that covers all of a command's calls.
-    #[error("permission denied: this needs the role {0}")]
-    NeedsRole(&'static str),
     /// No member has this address.
     #[error("no host of this cluster has the address {0}; `godwit admin hosts` lists them")]
     NoHostAt(String),

@@ -12,6 +12,7 @@ use std::process::ExitStatus;
 use std::task::Poll;
 use std::time::Duration;
 
+use godwit_node::process::ignored_signals;
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
@@ -89,13 +90,6 @@ impl Signals {
         })
         .await
     }
-}
-
-/// One bit for each signal, from 1 on.
-pub(super) fn ignored_signals() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    u64::from_str_radix(mask.trim(), 16).ok()
 }
 
 /// A running command.

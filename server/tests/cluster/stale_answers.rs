@@ -300,6 +300,9 @@ async fn without_a_quorum_commands_display_but_give_no_verdict() {
 fn every_command_gets_its_admin_client_from_one_place() {
     let verbs = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/verbs");
     let mut files = contents(&verbs);
+    files.extend(contents(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/jobs/src"),
+    ));
     files.retain(|_, source| {
         let source = String::from_utf8_lossy(source);
         source.contains("AdminClient::new") || source.contains(".admin_client()")

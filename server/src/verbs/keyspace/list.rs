@@ -10,10 +10,10 @@ use futures_util::stream::{self, StreamExt};
 use godwit_etcd::admin::{Admin, KeyspaceInfo};
 use godwit_etcd::copy::{Summary, summarize};
 use godwit_etcd::{Endpoint, pb};
+use godwit_jobs::KeyspaceError;
 use placement::Keyspace;
 use serde_json::{Value, json};
 
-use super::KeyspaceError;
 use super::manage::Output;
 use crate::cli::ConnectArgs;
 use crate::output::notice;

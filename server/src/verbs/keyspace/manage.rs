@@ -5,11 +5,13 @@ use std::io::{self, IsTerminal, Write};
 use client::StaleAnswers;
 use godwit_etcd::admin::{Admin, KeyspaceInfo};
 use godwit_etcd::copy::summarize;
+use godwit_jobs::{KeyspaceError, release_keyspace_name};
 use placement::{Keyspace, KeyspaceChange, Region, Survival};
 use serde_json::{Value, json};
 
-use super::{KeyspaceError, import, list};
+use super::{import, list};
 use crate::cli::{ConnectArgs, KeyspaceArgs, KeyspaceImportArgs, KeyspaceSettings, KeyspaceVerb};
+use crate::verbs::job_env::env_of;
 use crate::verbs::{Exit, VerbError, slips};
 
 /// A result for scripts, and for people.
@@ -47,7 +49,7 @@ pub async fn keyspace(
         ..
     }) = &args.verb
     {
-        super::names::release(hosts, name).await?;
+        release_keyspace_name(&env_of(hosts), name).await?;
     }
     let created = match &args.verb {
         KeyspaceVerb::Create { name, .. } => Some(name.clone()),
@@ -119,7 +121,7 @@ pub(in crate::verbs) async fn connect(hosts: &ConnectArgs) -> Result<Admin, Keys
     })
 }
 
-async fn run(hosts: &ConnectArgs, admin: &Admin, verb: KeyspaceVerb) -> Result<Output, KeyspaceError> {
+async fn run(hosts: &ConnectArgs, admin: &Admin, verb: KeyspaceVerb) -> Result<Output, VerbError> {
     match verb {
         KeyspaceVerb::Create {
             name,
@@ -128,18 +130,19 @@ async fn run(hosts: &ConnectArgs, admin: &Admin, verb: KeyspaceVerb) -> Result<O
             ..
         } => {
             let change = KeyspaceChange::Create(settings.over(Keyspace::named(&name)));
-            match widen {
-                true => admin.widen(&change).await?,
-                false => admin.change(&change).await?,
-            }
-            let created = admin.started(&name).await?;
+            let changed = match widen {
+                true => admin.widen(&change).await,
+                false => admin.change(&change).await,
+            };
+            changed.map_err(KeyspaceError::from)?;
+            let created = admin.started(&name).await.map_err(KeyspaceError::from)?;
             Ok((
                 list::document(&created),
                 format!("created keyspace {name} as shard {}", created.shard.0),
             ))
         }
         KeyspaceVerb::List => {
-            list::list(hosts, &admin.clone().with_stale_answers(StaleAnswers::Accept)).await
+            Ok(list::list(hosts, &admin.clone().with_stale_answers(StaleAnswers::Accept)).await?)
         }
         KeyspaceVerb::Update {
             name,
@@ -160,10 +163,11 @@ async fn run(hosts: &ConnectArgs, admin: &Admin, verb: KeyspaceVerb) -> Result<O
                 keyspace: settings.over(before),
                 replaces: None,
             };
-            match widen {
-                true => admin.widen(&change).await?,
-                false => admin.change(&change).await?,
-            }
+            let changed = match widen {
+                true => admin.widen(&change).await,
+                false => admin.change(&change).await,
+            };
+            changed.map_err(KeyspaceError::from)?;
             Ok((
                 list::document(&find(admin, &name).await?),
                 format!("updated keyspace {name}"),
@@ -174,24 +178,23 @@ async fn run(hosts: &ConnectArgs, admin: &Admin, verb: KeyspaceVerb) -> Result<O
             if !yes {
                 confirm_drop(admin, &doomed).await?;
             }
-            admin.change(&KeyspaceChange::Drop(doomed.shard)).await?;
+            let dropped = admin.change(&KeyspaceChange::Drop(doomed.shard)).await;
+            dropped.map_err(KeyspaceError::from)?;
             Ok((
                 json!({ "name": name, "shard_id": doomed.shard.0 }),
                 format!("dropped keyspace {name}"),
             ))
         }
-        KeyspaceVerb::Import(args) => import::import(admin, &args).await,
+        KeyspaceVerb::Import(args) => Ok(import::import(admin, args).await?),
     }
 }
 
-async fn find(admin: &Admin, name: &str) -> Result<KeyspaceInfo, KeyspaceError> {
-    admin
-        .find(name)
-        .await?
-        .ok_or_else(|| KeyspaceError::Unknown(name.to_owned()))
+async fn find(admin: &Admin, name: &str) -> Result<KeyspaceInfo, VerbError> {
+    let found = admin.find(name).await.map_err(KeyspaceError::from)?;
+    found.ok_or_else(|| VerbError::NoKeyspace(name.to_owned()))
 }
 
-async fn confirm_drop(admin: &Admin, doomed: &KeyspaceInfo) -> Result<(), KeyspaceError> {
+async fn confirm_drop(admin: &Admin, doomed: &KeyspaceInfo) -> Result<(), VerbError> {
     let name = doomed.settings.name.clone();
     let contents = match summarize(&admin.open(doomed.shard))
         .await
@@ -205,11 +208,11 @@ async fn confirm_drop(admin: &Admin, doomed: &KeyspaceInfo) -> Result<(), Keyspa
     let mut typed = String::new();
     if io::stdin().is_terminal() {
         eprint!("Keyspace {name} {contents}. Type its name to delete it permanently: ");
-        io::stdin().read_line(&mut typed)?;
+        io::stdin().read_line(&mut typed).map_err(KeyspaceError::from)?;
     }
     (typed.trim() == name)
         .then_some(())
-        .ok_or(KeyspaceError::Unconfirmed { name, contents })
+        .ok_or(VerbError::NotDropped { name, contents })
 }
 
 impl KeyspaceSettings {
