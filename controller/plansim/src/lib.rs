@@ -14,6 +14,7 @@
 mod entities;
 mod fixed;
 mod hosts;
+mod learner;
 mod play;
 mod score;
 mod trace;
@@ -21,6 +22,7 @@ mod trace;
 pub use entities::{EntityStudy, Regions, TooManyRegions};
 pub use fixed::best_fixed;
 pub use hosts::{HostsError, Site, read_hosts};
+pub use learner::Learner;
 pub use play::{Placed, Player, Settings, Simulation, play};
 pub use score::Score;
 pub use trace::{Intervals, MergedEntries, Played, Trace, TraceError, TraceFile, UnknownOrigins};

@@ -4,27 +4,20 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use controller::config::ProfilerConfig;
-use ml::{
-    Contestant, Gate, GateChoice, GateConfig, GateError, GateReport, ModelFileError, TrainConfig, TrainError,
-    TrainedModel, TrainingSampler, VoterChoice, Voters, WindowLength,
+use godwit_training::{
+    RangeTraining, Recipe, TrainingError, TrainingLog, TrainingLogError, fit, read_zones, report, voters,
 };
-use placement::Rules;
-use placement::planner::HOME_MOVE_MICROS;
+use ml::{
+    Contestant, GateChoice, GateReport, KeyRanges, ModelFileError, TrainConfig, TrainedModel, WindowLength,
+};
 use serde_json::{Value, json};
 
-use super::model_ranges::RangeTraining;
+use super::init::{SplitFileError, read_split_keys};
 use super::outcome::Exit;
 use super::text::{self, numbers, words};
-use super::training_log::{TrainingLog, TrainingLogError};
 use crate::cli::{ModelArgs, ModelEvalArgs, ModelLogArgs, ModelStatusArgs, ModelTrainArgs, ModelVerb};
 
 const MINUTE_MS: u64 = 60_000;
-/// Windows of so many hours only fill the histories, of a log that is long enough.
-const WARM_UP_HOURS: u64 = 24 * 14;
-/// A short history is trained in smaller batches, about this many an epoch. With full batches, two days of a
-/// few shards would give a dozen optimizer steps in all, too few to learn a daily pattern.
-const EPOCH_STEPS: usize = 48;
-const BATCH_MIN: usize = 16;
 
 /// Why there is no model, or none that may serve.
 #[derive(Debug, thiserror::Error)]
@@ -44,12 +37,20 @@ pub enum ModelError {
     /// The verb is one of [`super::models`].
     #[error("this subcommand needs a cluster")]
     AsksCluster,
-    /// The model cannot be trained.
-    #[error("no model was trained: {0}")]
-    Train(#[from] TrainError),
-    /// Nobody can be judged.
-    #[error("the model cannot be validated: {0}")]
-    Gate(#[from] GateError),
+    /// The model cannot be trained or judged.
+    #[error(transparent)]
+    Training(#[from] TrainingError),
+    /// The split keys make no sense.
+    #[error("{}: {source}", path.display())]
+    SplitKeys {
+        /// The file.
+        path: std::path::PathBuf,
+        /// Where and how.
+        source: SplitFileError,
+    },
+    /// Neither logs nor windows were named.
+    #[error("use either --trace with --zones and --split-at, or --windows with --rtt")]
+    NoSource,
     /// The model is worse than something that is to be had without it.
     #[error("{model} failed validation; these policies cost less: {}", better.join(", "))]
     Refused {
@@ -58,57 +59,9 @@ pub enum ModelError {
         /// What is better.
         better: Vec<String>,
     },
-    /// The file of `--ranges` or `--advice` cannot be used.
-    #[error("{}: {source}", path.display())]
-    File {
-        /// The file.
-        path: std::path::PathBuf,
-        /// Why.
-        source: io::Error,
-    },
     /// The answer cannot be printed.
     #[error("the answer cannot be printed: {0}")]
     Print(#[from] io::Error),
-}
-
-/// How a model is trained and judged. The default is a controller's.
-pub(super) struct Recipe {
-    train: TrainConfig,
-    voters: usize,
-    move_cost_micros: u64,
-}
-
-impl Default for Recipe {
-    fn default() -> Self {
-        Self {
-            train: TrainConfig::default(),
-            voters: Rules::default().replication_factor as usize,
-            move_cost_micros: HOME_MOVE_MICROS,
-        }
-    }
-}
-
-impl Recipe {
-    fn for_judging(args: &ModelLogArgs) -> Self {
-        Self {
-            voters: args.voters as usize,
-            move_cost_micros: args.move_cost_us,
-            ..Self::default()
-        }
-    }
-
-    fn for_training(args: &ModelTrainArgs) -> Self {
-        let train = TrainConfig {
-            seed: args.seed,
-            epochs: args.epochs as usize,
-            samples_max: args.samples_max as usize,
-            ..TrainConfig::default()
-        };
-        Self {
-            train,
-            ..Self::for_judging(&args.log)
-        }
-    }
 }
 
 /// Runs a verb of `godwit model`.
@@ -137,8 +90,8 @@ fn trained(args: &ModelTrainArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
     }
     // Hosts let no model serve that is for other windows than theirs.
     let of_hosts = WindowLength::from_ms(ProfilerConfig::default().window_ms);
-    let log = TrainingLog::open(&args.log, of_hosts)?;
-    let (active, recipe) = (active.as_ref(), &Recipe::for_training(args));
+    let log = open(&args.log, of_hosts)?;
+    let (active, recipe) = (active.as_ref(), &training_recipe(args));
     let (model, report) = match args.ranges.as_ref().zip(args.advice.as_ref()) {
         Some((query, advice)) => RangeTraining { recipe, active, log }.run(query, advice)?,
         None => {
@@ -154,30 +107,11 @@ fn trained(args: &ModelTrainArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
     verdict(&model, report)
 }
 
-/// Trains a model and chooses voters, on the windows that are not held out.
-pub(super) fn fit(log: &TrainingLog, recipe: &Recipe) -> Result<(TrainedModel, Voters), ModelError> {
-    let warm_up = log.length.windows_in_hours(WARM_UP_HOURS) as usize;
-    let config = TrainConfig {
-        warm_up_windows: warm_up.min(log.history_windows() / 4),
-        ..recipe.train.clone()
-    };
-    let mut sampler = TrainingSampler::new(&log.zones, log.length, &config)?;
-    let mut samples = 0;
-    let voters = voters(log, recipe, |window| {
-        samples += window.shards.len();
-        sampler.observe(window);
-    })?;
-    let batch = (samples / EPOCH_STEPS).clamp(BATCH_MIN, config.batch);
-    let _stage = log.options.reporter.stage("training", 0);
-    let model = sampler.finish()?.train(&TrainConfig { batch, ..config })?;
-    Ok((model, voters))
-}
-
 fn judged(args: &ModelEvalArgs, out: &mut dyn Write) -> Result<Exit, ModelError> {
     let active = active_model(&args.log)?;
     let model = TrainedModel::load(&args.model)?;
-    let log = TrainingLog::open(&args.log, WindowLength::from_ms(model.span().window_ms))?;
-    let recipe = &Recipe::for_judging(&args.log);
+    let log = open(&args.log, WindowLength::from_ms(model.span().window_ms))?;
+    let recipe = &judging_recipe(&args.log);
     let voters = voters(&log, recipe, |_| ())?;
     let report = report(&model, active.as_ref(), &log, &voters, recipe)?;
     print(&model, &report, args.log.json, out)?;
@@ -192,44 +126,46 @@ fn active_model(args: &ModelLogArgs) -> Result<Option<TrainedModel>, ModelError>
         .map_err(ModelError::Active)
 }
 
-/// The voters that suit the windows that are not held; each of these is shown to `also` as well.
-pub(super) fn voters(
-    log: &TrainingLog,
-    recipe: &Recipe,
-    mut also: impl FnMut(&ml::WindowCounts),
-) -> Result<Voters, ModelError> {
-    let _stage = log.options.reporter.stage("reading the history", log.bytes);
-    let held_from = log.held_from();
-    let mut choice = VoterChoice::new(&log.zones);
-    log.each(|window| {
-        if window.window < held_from {
-            choice.observe(window);
-            also(window);
-        }
-    })?;
-    Ok(choice.nearest(&log.rtt, recipe.voters))
+fn judging_recipe(args: &ModelLogArgs) -> Recipe {
+    Recipe {
+        voters: args.voters as usize,
+        move_cost_micros: args.move_cost_us,
+        ..Recipe::default()
+    }
 }
 
-/// How a model does in the windows that are held.
-pub(super) fn report(
-    model: &TrainedModel,
-    active: Option<&TrainedModel>,
-    log: &TrainingLog,
-    voters: &Voters,
-    recipe: &Recipe,
-) -> Result<GateReport, ModelError> {
-    let _stage = log.options.reporter.stage("validating the model", log.bytes);
-    let config = GateConfig {
-        zones: &log.zones,
-        rtt_micros: &log.rtt,
-        voters,
-        move_cost_micros: recipe.move_cost_micros,
-        length: log.length,
-        held_from: log.held_from(),
+fn training_recipe(args: &ModelTrainArgs) -> Recipe {
+    let train = TrainConfig {
+        seed: args.seed,
+        epochs: args.epochs as usize,
+        samples_max: args.samples_max as usize,
+        ..TrainConfig::default()
     };
-    let mut gate = Gate::new(model, active, config)?;
-    log.each(|window| gate.observe(window))?;
-    Ok(gate.report()?)
+    Recipe {
+        train,
+        ..judging_recipe(&args.log)
+    }
+}
+
+/// Its windows are `usual` where the arguments do not say how long.
+fn open(args: &ModelLogArgs, usual: WindowLength) -> Result<TrainingLog, ModelError> {
+    let minutes_ms = args.window_min.map(|minutes| minutes * MINUTE_MS);
+    let length = args.window_ms.or(minutes_ms).map_or(usual, WindowLength::from_ms);
+    let options = args.input.options();
+    let log = match (&args.windows, &args.rtt, &args.zones, &args.split_at) {
+        (Some(windows), Some(rtt), ..) => TrainingLog::collected(windows, rtt, length, options)?,
+        (_, _, Some(zones), Some(split_at)) => {
+            let zones = read_zones(zones, &options)?;
+            let splits = read_split_keys(split_at).map_err(|source| ModelError::SplitKeys {
+                path: split_at.clone(),
+                source,
+            })?;
+            let ranges = KeyRanges::new(splits.iter().map(|key| key.to_vec()).collect());
+            TrainingLog::logged(&args.trace, zones, ranges, length, options)?
+        }
+        _ => return Err(ModelError::NoSource),
+    };
+    Ok(log.holding_out(args.held_part))
 }
 
 fn verdict(model: &TrainedModel, report: GateReport) -> Result<Exit, ModelError> {

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use controller::config::{BalancerConfig, PolicyName};
 use controller::{guarded, plan_options, slow_average};
 use godwit_plansim::{
-    EntityStudy, MergedEntries, Player, Regions, Score, Settings, Simulation, Site, Trace, TraceError,
-    TraceFile, UnknownOrigins, best_fixed, read_hosts,
+    EntityStudy, Learner, MergedEntries, Player, Regions, Score, Settings, Simulation, Site, Trace,
+    TraceError, TraceFile, UnknownOrigins, best_fixed, read_hosts,
 };
+use godwit_training::{MergedLogs, TrainingLogError, open_log};
 use ml::table::{Input, Options, Span, ZONES_MAX, utc};
 use ml::{
     DistanceError, Forecaster, HostAffinityModel, HourOfDay, KeyRanges, LastWindow, ModelFileError,
@@ -20,13 +21,10 @@ use placement::{Intent, Limits, REACTIVE_POLICY, Rules, RulesError, Survival, Wi
 use serde_json::{Value, json};
 
 use super::init::read_split_keys;
-use super::merged_logs::{MergedLogs, open_log};
 use super::outcome::Exit;
 use super::partition::{PartitionError, host_files};
-use super::simulate_default::Learner;
 use super::simulate_entities;
 use super::text::{self, numbers, words};
-use super::training_log::TrainingLogError;
 use crate::cli::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
 
 const BEST_FIXED: &str = "best-fixed";

@@ -86,7 +86,14 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ("api/console", BTreeSet::from(["client", "http"])),
         ("api/plain", BTreeSet::from(["client", "budget", "http", "rpc"])),
         ("demo/localcluster", BTreeSet::from(["client", "certs"])),
-        ("controller/plansim", BTreeSet::from(["ml", "placement"])),
+        (
+            "controller/training",
+            BTreeSet::from(["control", "ml", "placement", "storage"]),
+        ),
+        (
+            "controller/plansim",
+            BTreeSet::from(["controller", "training", "ml", "placement"]),
+        ),
         (
             "demo",
             BTreeSet::from([
@@ -121,6 +128,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "plain",
                 "etcd",
                 "plansim",
+                "training",
                 "demo",
                 "localcluster",
             ]),

@@ -8,15 +8,14 @@ use std::rc::Rc;
 
 use controller::config::BalancerConfig;
 use controller::{PhasedForecaster, TrainingSchedule, guarded};
-use godwit_plansim::Simulation;
+use godwit_training::{Recipe, TrainingError, TrainingLog, fit, report};
 use ml::{
     Forecaster, Gate, GateChoice, HostAffinityModel, SimpleRule, TrainedModel, WindowCounts, WindowLength,
 };
 use placement::planner::RttMatrix;
 use placement::{WindowId, Zone};
 
-use super::model::{ModelError, Recipe, fit, report};
-use super::training_log::TrainingLog;
+use crate::Simulation;
 
 /// A training waits until the archive has this part of new windows, so that all of them together take a few times
 /// as long as the last.
@@ -25,7 +24,7 @@ const NEW_PART_MIN: u64 = 4;
 const ENTRIES_MAX: usize = 8_000_000;
 
 /// What a simulated controller knows of models.
-pub(super) struct Learner<'a> {
+pub struct Learner<'a> {
     zones: Vec<Zone>,
     rtt: &'a RttMatrix,
     length: WindowLength,
@@ -35,12 +34,12 @@ pub(super) struct Learner<'a> {
     untrained: Option<u64>,
     active: Option<TrainedModel>,
     /// The first window of each forecaster that validation chose, and its name.
-    pub(super) choices: Vec<(WindowId, String)>,
+    pub choices: Vec<(WindowId, String)>,
 }
 
 impl<'a> Learner<'a> {
     /// `zones` are those of the hosts and of the clients.
-    pub(super) fn new(zones: Vec<Zone>, rtt: &'a RttMatrix, length: WindowLength) -> Self {
+    pub fn new(zones: Vec<Zone>, rtt: &'a RttMatrix, length: WindowLength) -> Self {
         Self {
             zones,
             rtt,
@@ -54,7 +53,7 @@ impl<'a> Learner<'a> {
     }
 
     /// Trains if that is due before the window `open`, and hands `simulation` the forecaster that validation chose.
-    pub(super) fn train_if_due(&mut self, open: WindowId, simulation: &mut Simulation<'_>) {
+    pub fn train_if_due(&mut self, open: WindowId, simulation: &mut Simulation<'_>) {
         let (config, length) = (&BalancerConfig::default(), self.length);
         let (schedule, windows) = (TrainingSchedule { config, length }, self.archive.len() as u64);
         let active = self.active.as_ref().map(TrainedModel::version);
@@ -88,7 +87,7 @@ impl<'a> Learner<'a> {
     }
 
     /// Archives a window that has ended.
-    pub(super) fn keep(&mut self, window: WindowCounts) {
+    pub fn keep(&mut self, window: WindowCounts) {
         let archive = Rc::make_mut(&mut self.archive);
         self.entries += entries(&window);
         archive.push_back(window);
@@ -101,9 +100,9 @@ impl<'a> Learner<'a> {
     }
 
     /// Trains a model, and activates it if it passes. Returns the rule that serves instead of the active one.
-    fn validate(&mut self, held_part: u64) -> Result<Option<SimpleRule>, ModelError> {
+    fn validate(&mut self, held_part: u64) -> Result<Option<SimpleRule>, TrainingError> {
         let (archive, zones) = (self.archive.clone(), self.zones.clone());
-        let log = TrainingLog::in_memory(archive, zones, self.rtt, self.length, held_part);
+        let log = TrainingLog::in_memory(archive, zones, self.rtt, self.length).holding_out(held_part);
         let recipe = Recipe::default();
         let (model, voters) = fit(&log, &recipe)?;
         Ok(

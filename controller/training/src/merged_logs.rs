@@ -15,7 +15,7 @@ use ml::table::{Options, REORDER_ROWS};
 use ml::{AccessLogEntry, AccessLogReader};
 use storage::disk::RealDisk;
 
-use super::training_log::TrainingLogError;
+use crate::training_log::TrainingLogError;
 
 /// Rows in the reorder buffers of all files together.
 const BUFFERED_ROWS_MAX: usize = 20 * REORDER_ROWS;
@@ -25,7 +25,7 @@ const HOST_FILE_ROWS_MAX: usize = 4_000_000;
 type Entries = Box<dyn Iterator<Item = Result<AccessLogEntry, TrainingLogError>>>;
 
 /// An iterator over the entries of all files.
-pub(super) struct MergedLogs {
+pub struct MergedLogs {
     options: Options,
     logs: Vec<Log>,
     /// When the next entry of a log is due, and the log's place; without those that have ended.
@@ -40,7 +40,7 @@ struct Log {
 
 impl MergedLogs {
     /// Takes each file with the time of its earliest entry.
-    pub(super) fn new(files: &[(PathBuf, u64)], options: &Options) -> Self {
+    pub fn new(files: &[(PathBuf, u64)], options: &Options) -> Self {
         let log = |(path, _): &(PathBuf, u64)| Log {
             path: path.clone(),
             entries: None,
@@ -98,7 +98,7 @@ impl Log {
 }
 
 /// Opens a host's file or any other log.
-pub(super) fn open_log(path: &Path, options: &Options) -> Result<AccessLogReader, TrainingLogError> {
+pub fn open_log(path: &Path, options: &Options) -> Result<AccessLogReader, TrainingLogError> {
     match is_of_host(path) {
         true => Ok(open_access_log_file(&RealDisk, path, options)?),
         false => AccessLogReader::open_with(path, options).map_err(TrainingLogError::in_log(path)),

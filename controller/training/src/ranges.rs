@@ -1,4 +1,4 @@
-//! `godwit model train --ranges`: training that also judges finer ranges than a cluster's shards.
+//! Training that also judges finer ranges than a cluster's shards.
 //!
 //! A model's weights belong to no shard, so one model is trained on the finest ranges and scored on each
 //! candidate. Ranges and weights come from the training windows alone, scores from the held-out ones.
@@ -9,19 +9,21 @@ use std::path::Path;
 use ml::partition::{RangeAdvice, RangeQuery, Refiner, choose_refinement, finer_ranges_pay};
 use ml::{GateChoice, GateReport, KeyRanges, TrainError, TrainedModel};
 
-use super::model::{ModelError, Recipe, fit, report, voters};
-use super::training_log::TrainingLog;
+use crate::{Recipe, TrainingError, TrainingLog, fit, report, voters};
 
 /// One training run for a cluster.
-pub(super) struct RangeTraining<'a> {
-    pub(super) recipe: &'a Recipe,
-    pub(super) active: Option<&'a TrainedModel>,
-    pub(super) log: TrainingLog,
+pub struct RangeTraining<'a> {
+    /// How to train and to judge.
+    pub recipe: &'a Recipe,
+    /// The model to compare with.
+    pub active: Option<&'a TrainedModel>,
+    /// The cluster's windows.
+    pub log: TrainingLog,
 }
 
 impl RangeTraining<'_> {
     /// Trains and validates a model, and answers the [`RangeQuery`] in one file with advice in another.
-    pub(super) fn run(mut self, query: &Path, out: &Path) -> Result<(TrainedModel, GateReport), ModelError> {
+    pub fn run(mut self, query: &Path, out: &Path) -> Result<(TrainedModel, GateReport), TrainingError> {
         let read = || Ok(serde_json::from_slice(&std::fs::read(query)?)?);
         let (model, report, advice) = self.train(&read().map_err(file_error(query))?)?;
         let write = || std::fs::write(out, serde_json::to_vec(&advice)?);
@@ -29,12 +31,15 @@ impl RangeTraining<'_> {
         Ok((model, report))
     }
 
-    fn train(&mut self, query: &RangeQuery) -> Result<(TrainedModel, GateReport, RangeAdvice), ModelError> {
+    fn train(
+        &mut self,
+        query: &RangeQuery,
+    ) -> Result<(TrainedModel, GateReport, RangeAdvice), TrainingError> {
         let candidates = self.candidates(query)?;
         let fine = candidates.last().map(|finest| self.fit(finest)).transpose()?;
         let model = match (self.fit(&query.present), &fine) {
             // A few shards give too few samples long after their ranges give enough.
-            (Err(ModelError::Train(TrainError::TooFew { .. })), Some(fine)) => fine.clone(),
+            (Err(TrainingError::Train(TrainError::TooFew { .. })), Some(fine)) => fine.clone(),
             (model, _) => model?,
         };
         let present = self.score(&model, &query.present)?;
@@ -59,7 +64,7 @@ impl RangeTraining<'_> {
         ))
     }
 
-    fn candidates(&self, query: &RangeQuery) -> Result<Vec<KeyRanges>, ModelError> {
+    fn candidates(&self, query: &RangeQuery) -> Result<Vec<KeyRanges>, TrainingError> {
         let mut refiner = Refiner::new(self.log.length);
         self.log.each(|window| {
             if window.window < self.log.held_from() {
@@ -75,7 +80,7 @@ impl RangeTraining<'_> {
         model: &TrainedModel,
         candidates: &[KeyRanges],
         present: &GateReport,
-    ) -> Result<Option<(GateReport, RangeAdvice)>, ModelError> {
+    ) -> Result<Option<(GateReport, RangeAdvice)>, TrainingError> {
         let mut scores = Vec::new();
         for ranges in candidates {
             scores.push(self.score(model, ranges)?.challenger);
@@ -103,12 +108,12 @@ impl RangeTraining<'_> {
         Ok(Some((report, RangeAdvice::Split { keys, reason })))
     }
 
-    fn fit(&mut self, ranges: &KeyRanges) -> Result<TrainedModel, ModelError> {
+    fn fit(&mut self, ranges: &KeyRanges) -> Result<TrainedModel, TrainingError> {
         self.log.regroup_by = Some(ranges.clone());
         Ok(fit(&self.log, self.recipe)?.0)
     }
 
-    fn score(&mut self, model: &TrainedModel, ranges: &KeyRanges) -> Result<GateReport, ModelError> {
+    fn score(&mut self, model: &TrainedModel, ranges: &KeyRanges) -> Result<GateReport, TrainingError> {
         self.log.regroup_by = Some(ranges.clone());
         let voters = voters(&self.log, self.recipe, |_| ())?;
         report(model, self.active, &self.log, &voters, self.recipe)
@@ -122,8 +127,8 @@ fn least_cost(report: &GateReport) -> f64 {
         .fold(report.challenger.cost_micros, f64::min)
 }
 
-fn file_error(path: &Path) -> impl FnOnce(io::Error) -> ModelError {
-    |source| ModelError::File {
+fn file_error(path: &Path) -> impl FnOnce(io::Error) -> TrainingError {
+    |source| TrainingError::File {
         path: path.to_owned(),
         source,
     }

@@ -18,14 +18,11 @@ use placement::planner::RttMatrix;
 use placement::{WindowId, Zone};
 use storage::disk::RealDisk;
 
-use super::init::{SplitFileError, read_split_keys};
-use super::merged_logs::{MergedLogs, open_log};
-use crate::cli::ModelLogArgs;
+use crate::merged_logs::{MergedLogs, open_log};
 
 /// The most zones that a model is trained for.
 const ZONES_MAX: usize = 256;
 
-const MINUTE_MS: u64 = 60_000;
 /// What was collected before a longer gap, in windows, is of another time.
 const GAP_MAX: u64 = 4_032;
 
@@ -57,14 +54,6 @@ pub enum TrainingLogError {
     /// The zone file cannot be used.
     #[error(transparent)]
     Zones(#[from] ZoneFileError),
-    /// The split keys make no sense.
-    #[error("{}: {source}", path.display())]
-    SplitKeys {
-        /// The file.
-        path: PathBuf,
-        /// Where and how.
-        source: SplitFileError,
-    },
     /// Round trips make no sense.
     #[error(transparent)]
     Distance(#[from] DistanceError),
@@ -79,13 +68,11 @@ pub enum TrainingLogError {
         /// Zones in it.
         zones: usize,
     },
-    /// Neither logs nor windows were named.
-    #[error("use either --trace with --zones and --split-at, or --windows with --rtt")]
-    NoSource,
 }
 
 impl TrainingLogError {
-    pub(super) fn in_log(path: &Path) -> impl Fn(AccessLogError) -> Self {
+    /// Names the file in the error of a log.
+    pub fn in_log(path: &Path) -> impl Fn(AccessLogError) -> Self {
         |source| Self::Log {
             path: path.to_owned(),
             source,
@@ -94,43 +81,109 @@ impl TrainingLogError {
 }
 
 /// Consecutive windows, in files.
-pub(super) struct TrainingLog {
-    pub(super) options: Options,
+pub struct TrainingLog {
+    pub(crate) options: Options,
     /// The size of the logs, for progress.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     source: Source,
-    pub(super) zones: Vec<Zone>,
+    pub(crate) zones: Vec<Zone>,
     /// Microseconds, in the order of the zones.
-    pub(super) rtt: Vec<Vec<u64>>,
-    pub(super) length: WindowLength,
+    pub(crate) rtt: Vec<Vec<u64>>,
+    pub(crate) length: WindowLength,
     /// Ranges to recount a cluster's windows over.
-    pub(super) regroup_by: Option<KeyRanges>,
+    pub(crate) regroup_by: Option<KeyRanges>,
     /// Numbers of the windows.
     windows: std::ops::Range<u64>,
     held: u64,
 }
 
 impl TrainingLog {
-    /// Reads it once, to know its length. Its windows are `usual` where the arguments do not say how long.
-    pub(super) fn open(args: &ModelLogArgs, usual: WindowLength) -> Result<Self, TrainingLogError> {
-        let minutes_ms = args.window_min.map(|minutes| minutes * MINUTE_MS);
-        let length = args.window_ms.or(minutes_ms).map_or(usual, WindowLength::from_ms);
-        let mut log = match (&args.windows, &args.rtt, &args.zones, &args.split_at) {
-            (Some(windows), Some(rtt), ..) => collected(windows, rtt, length, args.input.options())?,
-            (_, _, Some(zones), Some(split_at)) => logged(args, zones, split_at, length)?,
-            _ => return Err(TrainingLogError::NoSource),
-        };
-        log.held = (log.windows.end - log.windows.start) / args.held_part;
-        Ok(log)
+    /// The windows of access logs, counted over `ranges`. Reads them once, to know their length.
+    pub fn logged(
+        paths: &[PathBuf],
+        zones: ZoneMap,
+        ranges: KeyRanges,
+        length: WindowLength,
+        options: Options,
+    ) -> Result<Self, TrainingLogError> {
+        let mut bytes = 0;
+        for path in paths {
+            let size = rereadable_bytes(path).map_err(|source| AccessLogError::Open {
+                path: path.clone(),
+                source,
+            });
+            bytes += size.map_err(TrainingLogError::in_log(path))?;
+        }
+        let _stage = options.reporter.stage("checking the logs", bytes);
+        let (mut span, mut files, window_ms) = (Span::default(), Vec::new(), length.as_ms());
+        for path in paths {
+            files.push((path.clone(), survey(path, &zones, &options, &mut span)?));
+        }
+        span.check(window_ms)?;
+        let windows = span
+            .ends_ms()
+            .map_or(0..0, |[first, last]| first / window_ms..last / window_ms + 1);
+        Ok(Self {
+            options,
+            bytes,
+            zones: zones.zones(),
+            rtt: zones.rtt_matrix_micros(),
+            source: Source::Logs { files, ranges, zones },
+            length,
+            windows,
+            held: 0,
+            regroup_by: None,
+        })
     }
 
-    /// The consecutive windows of a simulated cluster, of which one in `held_part` is held out.
-    pub(super) fn in_memory(
+    /// The windows of a controller's archive after the last long gap.
+    pub fn collected(
+        dir: &Path,
+        rtt_file: &Path,
+        length: WindowLength,
+        options: Options,
+    ) -> Result<Self, TrainingLogError> {
+        let source = Source::Archive { dir: dir.to_owned() };
+        let mut zones: BTreeSet<Zone> = BTreeSet::new();
+        let mut windows = 0..0;
+        source.each(length, &options, |counts| {
+            let window = counts.window.0;
+            if windows.is_empty() || window > windows.end + GAP_MAX {
+                windows.start = window;
+            }
+            windows.end = window + 1;
+            zones.extend(counts.shards.values().flat_map(BTreeMap::keys).cloned());
+        })?;
+        let (rtt, missing) = read_rtt_matrix_for(rtt_file, &Vec::from_iter(zones.clone()), &options)?;
+        // Clients name their own origins, so a cluster's windows may have some that no file can foresee.
+        for zone in missing {
+            let message = format!(
+                "no round-trip times for {}; assuming the longest in the file",
+                excerpt(&zone.0)
+            );
+            options.reporter.warn(rtt_file, message);
+        }
+        zones.extend(rtt.zones().cloned());
+        let zones: Vec<Zone> = zones.into_iter().collect();
+        Ok(Self {
+            options,
+            bytes: 0,
+            rtt: rtt_rows(&rtt, &zones),
+            source,
+            zones,
+            length,
+            windows,
+            held: 0,
+            regroup_by: None,
+        })
+    }
+
+    /// The consecutive windows of a simulated cluster.
+    pub fn in_memory(
         archive: Rc<VecDeque<WindowCounts>>,
         zones: Vec<Zone>,
         rtt: &RttMatrix,
         length: WindowLength,
-        held_part: u64,
     ) -> Self {
         let (first, count) = (
             archive.front().map_or(0, |counts| counts.window.0),
@@ -145,22 +198,28 @@ impl TrainingLog {
             length,
             regroup_by: None,
             windows: first..first + count,
-            held: count / held_part,
+            held: 0,
         }
     }
 
+    /// Holds out the latest windows to judge by: one in `part`.
+    pub fn holding_out(mut self, part: u64) -> Self {
+        self.held = (self.windows.end - self.windows.start) / part;
+        self
+    }
+
     /// The first of the windows that are held to judge by.
-    pub(super) fn held_from(&self) -> WindowId {
+    pub(crate) fn held_from(&self) -> WindowId {
         WindowId(self.windows.end - self.held)
     }
 
     /// How many windows there are before those.
-    pub(super) fn history_windows(&self) -> usize {
+    pub(crate) fn history_windows(&self) -> usize {
         (self.windows.end - self.windows.start - self.held) as usize
     }
 
     /// Shows each window in its order.
-    pub(super) fn each(&self, mut visit: impl FnMut(&WindowCounts)) -> Result<(), TrainingLogError> {
+    pub(crate) fn each(&self, mut visit: impl FnMut(&WindowCounts)) -> Result<(), TrainingLogError> {
         let mut next = self.windows.start;
         self.source.each(self.length, &self.options, |counts| {
             let window = counts.window.0;
@@ -222,56 +281,16 @@ impl Source {
     }
 }
 
-fn logged(
-    args: &ModelLogArgs,
-    zones: &Path,
-    split_at: &Path,
-    length: WindowLength,
-) -> Result<TrainingLog, TrainingLogError> {
-    let options = args.input.options();
-    let (path, zones) = (zones.to_owned(), ZoneMap::open_with(zones, &options)?);
+/// Reads the zones that the origins of logs lie in.
+pub fn read_zones(path: &Path, options: &Options) -> Result<ZoneMap, TrainingLogError> {
+    let zones = ZoneMap::open_with(path, options)?;
     if zones.zones().len() > ZONES_MAX {
         return Err(TrainingLogError::TooManyZones {
-            path,
+            path: path.to_owned(),
             zones: zones.zones().len(),
         });
     }
-    let splits = read_split_keys(split_at).map_err(|source| TrainingLogError::SplitKeys {
-        path: split_at.to_owned(),
-        source,
-    })?;
-    let mut bytes = 0;
-    for path in &args.trace {
-        let size = rereadable_bytes(path).map_err(|source| AccessLogError::Open {
-            path: path.clone(),
-            source,
-        });
-        bytes += size.map_err(TrainingLogError::in_log(path))?;
-    }
-    let _stage = options.reporter.stage("checking the logs", bytes);
-    let (mut span, mut files, window_ms) = (Span::default(), Vec::new(), length.as_ms());
-    for path in &args.trace {
-        files.push((path.clone(), survey(path, &zones, &options, &mut span)?));
-    }
-    span.check(window_ms)?;
-    let windows = span
-        .ends_ms()
-        .map_or(0..0, |[first, last]| first / window_ms..last / window_ms + 1);
-    Ok(TrainingLog {
-        options,
-        bytes,
-        zones: zones.zones(),
-        rtt: zones.rtt_matrix_micros(),
-        source: Source::Logs {
-            files,
-            ranges: KeyRanges::new(splits.iter().map(|key| key.to_vec()).collect()),
-            zones,
-        },
-        length,
-        windows,
-        held: 0,
-        regroup_by: None,
-    })
+    Ok(zones)
 }
 
 /// Checks every row of a log, adds it to `span`, and returns the earliest time.
@@ -291,48 +310,6 @@ fn survey<'a>(
     Ok(first_ms)
 }
 
-/// The windows after the last long gap.
-fn collected(
-    dir: &Path,
-    rtt_file: &Path,
-    length: WindowLength,
-    options: Options,
-) -> Result<TrainingLog, TrainingLogError> {
-    let source = Source::Archive { dir: dir.to_owned() };
-    let mut zones: BTreeSet<Zone> = BTreeSet::new();
-    let mut windows = 0..0;
-    source.each(length, &options, |counts| {
-        let window = counts.window.0;
-        if windows.is_empty() || window > windows.end + GAP_MAX {
-            windows.start = window;
-        }
-        windows.end = window + 1;
-        zones.extend(counts.shards.values().flat_map(BTreeMap::keys).cloned());
-    })?;
-    let (rtt, missing) = read_rtt_matrix_for(rtt_file, &Vec::from_iter(zones.clone()), &options)?;
-    // Clients name their own origins, so a cluster's windows may have some that no file can foresee.
-    for zone in missing {
-        let message = format!(
-            "no round-trip times for {}; assuming the longest in the file",
-            excerpt(&zone.0)
-        );
-        options.reporter.warn(rtt_file, message);
-    }
-    zones.extend(rtt.zones().cloned());
-    let zones: Vec<Zone> = zones.into_iter().collect();
-    Ok(TrainingLog {
-        options,
-        bytes: 0,
-        rtt: rtt_rows(&rtt, &zones),
-        source,
-        zones,
-        length,
-        windows,
-        held: 0,
-        regroup_by: None,
-    })
-}
-
 fn rtt_rows(rtt: &RttMatrix, zones: &[Zone]) -> Vec<Vec<u64>> {
     let row = |from: &Zone| zones.iter().map(|to| u64::from(rtt.micros(from, to))).collect();
     zones.iter().map(row).collect()
@@ -342,12 +319,10 @@ fn rtt_rows(rtt: &RttMatrix, zones: &[Zone]) -> Vec<Vec<u64>> {
 mod tests {
     use std::sync::Arc;
 
-    use clap::Parser;
     use godwit_control::profiler::WindowArchive;
     use placement::ShardId;
 
     use super::*;
-    use crate::cli::{Cli, Command, ModelVerb};
 
     fn keep(dir: &Path, windows: impl IntoIterator<Item = u64>) {
         let mut archive = WindowArchive::open(Arc::new(RealDisk), dir, u64::MAX).unwrap();
@@ -370,25 +345,7 @@ mod tests {
         let (dir, rtt) = (folder.path().join("windows"), folder.path().join("rtt.csv"));
         keep(&dir, [1, 10_000, 10_001, 10_004]);
         std::fs::write(&rtt, "east,west,100\n").unwrap();
-        let (windows, rtt) = (dir.to_string_lossy(), rtt.to_string_lossy());
-        let line = [
-            "godwit",
-            "model",
-            "train",
-            "--windows",
-            &windows,
-            "--rtt",
-            &rtt,
-            "--out",
-            "m",
-        ];
-        let Command::Model(args) = Cli::try_parse_from(line).unwrap().command else {
-            panic!("another verb");
-        };
-        let ModelVerb::Train(args) = args.verb else {
-            panic!("another verb");
-        };
-        let log = TrainingLog::open(&args.log, WindowLength::HOUR).unwrap();
+        let log = TrainingLog::collected(&dir, &rtt, WindowLength::HOUR, Options::default()).unwrap();
         assert_eq!(log.zones, ["east", "west"].map(Zone::from));
         assert_eq!(shown(&log), (10_000..=10_004).collect::<Vec<_>>());
         keep(&dir, [10_005]);
