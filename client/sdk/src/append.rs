@@ -4,7 +4,7 @@
 //! client computes the keys. A transaction is anchored at its first append, so that prefix gets its number with the
 //! commit. Any other prefix may get its number in another shard, which keeps it under a *receipt* for the client to fetch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -189,20 +189,20 @@ pub(crate) fn prepare(transaction: &mut proto::Transaction, request_id: &[u8]) -
 }
 
 fn check_branch(list: &[proto::Action]) -> Result<(), Failure> {
-    let mut earlier: Vec<&Put> = Vec::new();
+    let (mut earlier, mut count) = (BTreeSet::<&Bytes>::new(), 0);
     for act in list.iter().filter_map(|action| action.act.as_ref()) {
         if let Some(put) = as_append(act) {
             put.check_prefix()?;
-            earlier.push(put);
+            earlier.insert(&put.key);
+            count += 1;
         }
-        if earlier.len() > APPENDS_MAX {
+        if count > APPENDS_MAX {
             let cause = format!("a branch of a transaction has more than the limit of {APPENDS_MAX} appends");
             return Err(Failure::refused(Refusal::TooLarge, cause));
         }
         if let Act::DeleteRange(range) = act
-            && earlier
-                .iter()
-                .any(|put| between(&range.start, &range.end).contains(&put.key))
+            && let Some(next) = earlier.range::<&Bytes, _>(&range.start..).next()
+            && between(&range.start, &range.end).contains(next)
         {
             let cause =
                 "a branch of a transaction cannot delete a prefix after appending to it: delete it first";

@@ -37,7 +37,9 @@ impl Drop for Registration {
 
 impl Client {
     /// Grants each lease at its key, if it is one of this client's.
-    pub(crate) async fn grant_own(&self, uses: Vec<(u64, Bytes)>) -> Result<(), MutationError> {
+    pub(crate) async fn grant_own(&self, mut uses: Vec<(u64, Bytes)>) -> Result<(), MutationError> {
+        // The future of a grant is large.
+        uses.retain(|(id, _)| self.shared().leases.by_id().contains_key(id));
         let grants = Vec::from_iter(uses.into_iter().map(|(id, key)| self.grant_if_own(id, key)));
         try_join_all(grants).await.map(drop)
     }
