@@ -6,7 +6,7 @@
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -63,6 +63,44 @@ pub struct Meter {
     is_answered: AtomicBool,
 }
 
+/// Among the extensions of a request: adds what a service builds from the request to the request's own
+/// reservation.
+#[derive(Clone, Default)]
+pub struct WorkMeter(Weak<Meter>);
+
+/// Why a service may not begin its work on a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum WorkRefused {
+    /// Its client has no room in the budget.
+    #[error(transparent)]
+    Memory(#[from] Exhausted),
+    /// It would never have room.
+    #[error(
+        "the request's lists would take {} MiB, and the limit is {} MiB, half of this host's memory",
+        bytes >> 20,
+        limit >> 20
+    )]
+    TooLarge {
+        /// What the work would take.
+        bytes: usize,
+        /// What the work of one call may take.
+        limit: usize,
+    },
+}
+
+impl WorkMeter {
+    /// Reserves `bytes` until the call's response is sent. Like the request, it never waits.
+    pub fn reserve(&self, bytes: usize) -> Result<(), WorkRefused> {
+        let Some(meter) = self.0.upgrade() else {
+            return Ok(());
+        };
+        match meter.account.budget().memory_bytes() / 2 {
+            limit @ 1.. if bytes > limit => Err(WorkRefused::TooLarge { bytes, limit }),
+            _ => Ok(lock(&meter.upload).try_grow(bytes)?),
+        }
+    }
+}
+
 /// Whether a request's content type is gRPC.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     headers
@@ -87,6 +125,7 @@ impl Meter {
             account,
             is_answered: false.into(),
         });
+        request.extensions_mut().insert(WorkMeter(Arc::downgrade(&meter)));
         *request.body_mut() = Body::new(Upload {
             body: std::mem::take(request.body_mut()),
             scanner: match encoding {
@@ -256,6 +295,24 @@ mod tests {
     use godwit_budget::Budget;
 
     use super::*;
+
+    #[test]
+    fn the_work_on_a_request_counts_as_its_upload() {
+        let account = Budget::new(100 << 20, usize::MAX).open("ann", None);
+        let [(first, large), (_second, other)] = [(); 2].map(|()| {
+            let mut request = http::Request::new(Body::empty());
+            let meter = Meter::admit(account.clone(), Encoding::Json, &mut request).unwrap();
+            (meter, request.extensions().get::<WorkMeter>().unwrap().clone())
+        });
+        let refusal = large.reserve(51 << 20).unwrap_err().to_string();
+        assert!(refusal.contains("the limit is 50 MiB"), "{refusal}");
+        // The call's own reservation is not in its way.
+        assert_eq!([large.reserve(20 << 20), large.reserve(20 << 20)], [Ok(()); 2]);
+        assert_eq!(account.held_bytes(Stage::Upload), 40 << 20);
+        assert_eq!(other.reserve(1 << 20), Err(WorkRefused::Memory(Exhausted)));
+        drop(first);
+        assert_eq!(other.reserve(1 << 20), Ok(()));
+    }
 
     #[test]
     fn a_watch_beyond_the_calls_of_its_connection_is_told_that_limit() {
