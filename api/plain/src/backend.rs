@@ -12,6 +12,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use godwit_budget::Account;
 use godwit_http::failure;
 use godwit_http::grpc::Messages;
+use godwit_http::meter::WorkMeter;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Extensions, Request, Response, Status};
@@ -88,6 +89,7 @@ pub(crate) struct Proxy {
 pub(crate) struct Call {
     pub(crate) user_name: Option<String>,
     pub(crate) account: Account,
+    pub(crate) work: WorkMeter,
     client: Client,
     deadline: Instant,
 }
@@ -133,6 +135,7 @@ impl Proxy {
         let call = Call {
             user_name: (self.backend.user_name)(&extensions),
             account: godwit_http::meter::account_of(&extensions)?,
+            work: extensions.get().cloned().unwrap_or_default(),
             client,
             deadline,
         };

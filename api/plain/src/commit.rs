@@ -2,17 +2,19 @@
 
 use bytes::Bytes;
 use client::KeyRange;
-use client::entity::detached::{self, Commit, Detached, Proven, Selection, Verdict};
+use client::entity::detached::{self, Commit, Detached, PlannedRead, Proven, Selection, Verdict};
 use client::proto::{self as wire, action::Act};
+use prost::Message;
 
 use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
-use crate::first_page::first_page;
-use crate::memory::page_values;
+use crate::first_page::first_with_room;
+use crate::memory::{page_values, read_bytes};
 use crate::proto::{
     CommitRequest, CommitResponse, KeyValue, Operation, Read, ReadRequest, ReadResponse, ReadResult, Write,
     operation, read, write,
 };
+use crate::work::Work;
 use crate::{range, request_id};
 
 const READS_MAX: usize = 128;
@@ -21,50 +23,64 @@ const PAIRS_MAX: usize = 1_000;
 
 pub(crate) async fn read(call: Call, request: ReadRequest) -> Result<ReadResponse, CallError> {
     check_count("reads", request.reads.len(), READS_MAX)?;
+    let work = Work::default().items(&request.writes).tokens(&[&request.ticket]);
+    call.charge(work).await?;
+    let mut selections = Vec::new();
+    for read in &request.reads {
+        selections.push((read.entity.as_str(), selection(read)?));
+    }
     let writes = buffered(&request.writes)?;
     let client = call.client();
     let detached = client
         .detached(&request.ticket, &request.passive_entities)
         .await?;
-    let reads = Vec::from_iter(
-        request
-            .reads
-            .iter()
-            .map(|it| read_one(&call, &detached, it, &writes)),
-    );
+    let planned = detached.plan(selections, writes).await?;
+    let reads = Vec::from_iter(request.reads.iter().zip(&planned));
+    let estimates = Vec::from_iter(reads.iter().map(|(read, planned)| estimate(read, planned)));
+    let run = |index: usize| read_one(&detached, reads[index].0, reads[index].1);
+    let results = first_with_room(&call.account, &estimates, run).await?;
     let ticket = detached.ticket();
-    let results = first_page(reads).await?;
     Ok(ReadResponse { results, ticket })
 }
 
-async fn read_one(
-    call: &Call,
-    detached: &Detached,
-    read: &Read,
-    writes: &[detached::Write],
-) -> Result<ReadResult, CallError> {
-    let selection = selection(read)?;
-    let fetch = || async {
-        let Proven { mut page, proof } = detached.read(&read.entity, &selection, writes).await?;
-        if let Some(read::Kind::Scan(scan)) = &read.kind {
-            scan.project(&mut page);
-        }
-        Ok(ReadResult {
-            pairs: page.pairs.into_iter().map(KeyValue::from).collect(),
-            next: page.next,
-            count: page.count,
-            proof,
-        })
-    };
+/// What a read reserves before its result is known.
+fn estimate(read: &Read, planned: &PlannedRead) -> usize {
     let values = match &read.kind {
         Some(read::Kind::Scan(scan)) if !scan.count_only => page_values(scan.limit),
         _ => 1,
     };
-    call.read_values(values, fetch).await
+    read_bytes(values) + planned.working_bytes()
+}
+
+/// Also returns the memory that the result takes.
+async fn read_one(
+    detached: &Detached,
+    read: &Read,
+    planned: &PlannedRead,
+) -> Result<(ReadResult, usize), CallError> {
+    let Proven { mut page, proof } = detached.read(planned).await?;
+    if let Some(read::Kind::Scan(scan)) = &read.kind {
+        scan.project(&mut page);
+    }
+    let result = ReadResult {
+        pairs: page.pairs.into_iter().map(KeyValue::from).collect(),
+        next: page.next,
+        count: page.count,
+        proof,
+    };
+    let bytes = result.encoded_len() + size_of_val(&result.pairs[..]);
+    Ok((result, bytes))
 }
 
 pub(crate) async fn commit(call: Call, request: CommitRequest) -> Result<CommitResponse, CallError> {
     check_count("locks", request.locks.len(), LOCKS_MAX)?;
+    let work = Work::default()
+        .items(&request.writes)
+        .items(&request.locks)
+        .entities(request.writes.iter().map(|write| &write.entity))
+        .tokens(&request.proofs)
+        .tokens(&[&request.ticket]);
+    call.charge(work).await?;
     let locks = request
         .locks
         .iter()

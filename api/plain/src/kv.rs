@@ -14,6 +14,7 @@ use crate::{range, request_id};
 pub(crate) async fn get(call: Call, request: GetRequest) -> Result<GetResponse, CallError> {
     let call = call.reading(request.read, request.unconfirmed)?;
     let key = range::key(&request.key)?;
+    call.charge_token(&request.snapshot).await?;
     let read = || async {
         let found = match request.revision {
             0 if !request.snapshot.is_empty() => {

@@ -31,6 +31,7 @@ mod scan;
 mod service;
 mod txn;
 mod watch;
+mod work;
 
 pub use backend::{Backend, CallKind};
 pub use service::{SCHEMA, routes};

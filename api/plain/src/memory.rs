@@ -28,7 +28,7 @@ impl Call {
         count: usize,
         read: impl Fn() -> F,
     ) -> Result<T, CallError> {
-        let mut bytes = count.saturating_mul(READ_VALUE_BYTES).min(READ_BYTES_MAX);
+        let mut bytes = read_bytes(count);
         loop {
             let mut room = self.account.reserve(Stage::Response, bytes).await?;
             let result = read().await?;
@@ -53,6 +53,11 @@ impl Call {
         .await;
         reserved.map(Some).or(Err(Exhausted))
     }
+}
+
+/// What a read reserves for values of unknown size.
+pub(crate) fn read_bytes(count: usize) -> usize {
+    count.saturating_mul(READ_VALUE_BYTES).min(READ_BYTES_MAX)
 }
 
 /// What a write reserves for values of unknown size.

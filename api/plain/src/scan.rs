@@ -25,6 +25,7 @@ const GRACE: Duration = Duration::from_millis(50);
 pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanResponse, CallError> {
     let call = call.reading(request.read, request.unconfirmed && !request.return_snapshot)?;
     let range = range::select_within(KeyRange::all(), &request.prefix, &request.start, &request.end)?;
+    call.charge_token(&request.snapshot).await?;
     let (snapshot, token) = if !request.snapshot.is_empty() {
         (
             Some(call.snapshot_at(&request.snapshot, range.clone())?),

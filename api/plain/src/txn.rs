@@ -18,9 +18,16 @@ use crate::proto::{
     AddResponse, AppendResponse, Compare, DeleteRangeResponse, DeleteResponse, GetResponse, KeyValue,
     Operation, OperationResult, PutResponse, ScanResponse, TxnRequest, TxnResponse, Unchanged,
 };
+use crate::work::Work;
 use crate::{range, request_id};
 
 pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, CallError> {
+    let work = Work::default()
+        .items(&request.compare)
+        .items(&request.success)
+        .items(&request.failure)
+        .snapshots(request.compare.iter());
+    call.charge(work).await?;
     let transaction = wire::Transaction {
         compares: request.compare.iter().map(compare).collect::<Result<_, _>>()?,
         then: request.success.iter().map(action).collect::<Result<_, _>>()?,

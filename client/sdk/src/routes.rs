@@ -338,6 +338,12 @@ impl RoutingTable {
             - 1]
     }
 
+    /// The shards that begin within a range, after its start.
+    pub(crate) fn boundaries_in(&self, range: &crate::KeyRange) -> usize {
+        let later = &self.shards[self.shards.partition_point(|shard| shard.start <= range.start)..];
+        later.partition_point(|shard| range.contains(&shard.start))
+    }
+
     pub(crate) fn shard_ids(&self) -> impl ExactSizeIterator<Item = u64> {
         self.shards.iter().map(|shard| shard.id)
     }

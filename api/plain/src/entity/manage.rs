@@ -2,6 +2,7 @@
 
 use client::AdminError;
 use client::entity::{Location, Moved};
+use godwit_budget::{Exhausted, Reservation};
 use prost::Message;
 
 use crate::backend::Call;
@@ -60,6 +61,7 @@ pub(crate) async fn move_to(call: Call, request: EntityMoveRequest) -> Result<En
         return Err(InvalidRequest::Missing("region").into());
     }
     let id = request_id::of_method("EntityMove", &request.request_id, &request)?;
+    let _room = reserve_copy(&call).await?;
     placed(
         call.entity(&request.entity)?
             .move_once(&request.region, id)
@@ -70,6 +72,10 @@ pub(crate) async fn move_to(call: Call, request: EntityMoveRequest) -> Result<En
 pub(crate) async fn pin(call: Call, request: EntityMoveRequest) -> Result<EntityMoveResponse, CallError> {
     let region = Some(request.region.as_str()).filter(|region| !region.is_empty());
     let id = request_id::of_method("EntityPin", &request.request_id, &request)?;
+    let _room = match region {
+        Some(_) => reserve_copy(&call).await?,
+        None => None,
+    };
     placed(call.entity(&request.entity)?.pin_once(region, id).await?)
 }
 
@@ -102,6 +108,11 @@ pub(crate) async fn list(call: Call, request: EntityListRequest) -> Result<Entit
         })
     };
     Ok(call.read(read, Message::encoded_len).await?.0)
+}
+
+/// A move holds a page of the entity's values at a time.
+async fn reserve_copy(call: &Call) -> Result<Option<Reservation>, Exhausted> {
+    call.reserve_values(usize::MAX).await
 }
 
 fn placed(moved: Moved) -> Result<EntityMoveResponse, CallError> {

@@ -12,6 +12,7 @@ use crate::error::{CallError, InvalidRequest};
 use crate::proto::entity_compare::Kind;
 use crate::proto::{EntityCompare, EntityOperation, EntityTxnRequest, KeyValue, TxnResponse};
 use crate::txn::{Branches, action, compare, result_of};
+use crate::work::Work;
 use crate::{range, request_id};
 
 pub(crate) async fn txn(call: Call, request: EntityTxnRequest) -> Result<TxnResponse, CallError> {
@@ -22,6 +23,7 @@ pub(crate) async fn txn(call: Call, request: EntityTxnRequest) -> Result<TxnResp
     {
         return Err(InvalidRequest::Missing("a comparison or an operation").into());
     }
+    call.charge(work_of(&request)).await?;
     let id = request_id::of(&request.request_id, &request)?;
     let operation = |scoped: &EntityOperation| scoped.operation.clone().unwrap_or_default();
     let branches = Branches {
@@ -35,6 +37,23 @@ pub(crate) async fn txn(call: Call, request: EntityTxnRequest) -> Result<TxnResp
         Ok(response(&branches, &outcome))
     };
     branches.run(&call, &id, attempt).await
+}
+
+fn work_of(request: &EntityTxnRequest) -> Work {
+    let operations = request.success.iter().chain(&request.failure);
+    let compared = request.compare.iter().map(|scoped| &scoped.entity);
+    let names = compared.chain(operations.map(|scoped| &scoped.entity));
+    let compares = request.compare.iter().filter_map(|scoped| match &scoped.kind {
+        Some(Kind::Compare(compare)) => Some(compare),
+        _ => None,
+    });
+    Work::default()
+        .items(&request.compare)
+        .items(&request.success)
+        .items(&request.failure)
+        .items(&request.destroy)
+        .entities(names.chain(&request.destroy))
+        .snapshots(compares)
 }
 
 fn build(

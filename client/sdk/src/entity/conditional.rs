@@ -20,13 +20,14 @@ use crate::proto::{EntityWrite, mutation, reply};
 use crate::request::Operation;
 use crate::transaction::Counts;
 use crate::txn::{
-    Attempt, Contender, Deadline, Plan, Retries, Terms, Wait, are_unchanged, compared_ranges,
+    Attempt, Contender, Deadline, Plan, Retries, Terms, Wait, are_unchanged, check_size, compared_ranges,
     earlier_outcome, is_range, written_by,
 };
 use crate::{Client, KeyRange};
 
 /// Each costs a read in every attempt.
-pub(super) const ENTITIES_MAX: usize = 1_000;
+#[doc(hidden)]
+pub const ENTITIES_MAX: usize = 1_000;
 
 impl Client {
     /// Like [`Client::transact`], over up to 1,000 entities and any plain keys.
@@ -34,7 +35,6 @@ impl Client {
         &self,
         mut transaction: EntityTransaction,
     ) -> Result<Outcome, EntityError> {
-        transaction.check()?;
         let count = transaction.entities.len().max(transaction.ranges.len());
         if count > ENTITIES_MAX {
             let message = format!(
@@ -42,6 +42,8 @@ impl Client {
             );
             return Err(EntityError::invalid(message));
         }
+        check_size(transaction.size()).map_err(|failure| self.write_failed(failure))?;
+        transaction.check()?;
         self.shared().counters.transactions.add(1);
         let (deadline, mut entities) = (Deadline::new(&self.with_own_passive()), Vec::new());
         for entity in std::mem::take(&mut transaction.entities) {
@@ -158,7 +160,12 @@ impl Execution {
                 let markers = Vec::from_iter(entities.iter().map(|entity| entity.marker.clone()));
                 let mut stored = transaction.stored(&markers);
                 append::prepare(&mut stored, &transaction.request_id)?;
-                let plan = Plan::new(&stored, transaction.request_id.clone(), Wait::Commit)?;
+                let plan = Plan::new(
+                    &deadline.client,
+                    &stored,
+                    transaction.request_id.clone(),
+                    Wait::Commit,
+                )?;
                 let mut ranges = Vec::from_iter(compared_ranges(deadline, &stored.compares)?.iter().cloned());
                 let may_hold = self.add_ranges(&attempt, &markers, &mut ranges).await?;
                 // Where ranges overlap, the earlier revision counts.

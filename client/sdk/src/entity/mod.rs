@@ -47,6 +47,7 @@ mod write;
 pub(crate) use carry::carry_request_ids;
 pub use changes::{Batch, EntityChanges};
 pub use collection::{Collection, Listing, Location};
+pub use conditional::ENTITIES_MAX;
 pub use create::NewEntity;
 pub use error::EntityError;
 pub use feed::{CollectionFrom, CollectionWatch};

@@ -1,6 +1,6 @@
 //! Conditional transactions over entities and plain keys, and their translation to stored keys and back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -142,6 +142,11 @@ impl EntityTransaction {
         actions.filter_map(|(index, action)| Some((*index, action.act.as_ref()?)))
     }
 
+    /// Its comparisons of keys, and its actions.
+    pub(super) fn size(&self) -> usize {
+        self.compares.len() + self.tokens.len() + self.then.len() + self.otherwise.len()
+    }
+
     pub(super) fn branch(&self, succeeded: bool) -> &Branch {
         if succeeded { &self.then } else { &self.otherwise }
     }
@@ -158,7 +163,8 @@ impl EntityTransaction {
             }
             check_key(&compare.key)?;
         }
-        let is_destroyed = |index: &Option<usize>| index.is_some_and(|it| self.destroyed.contains(&it));
+        let destroyed = BTreeSet::from_iter(&self.destroyed);
+        let is_destroyed = |index: &Option<usize>| index.is_some_and(|it| destroyed.contains(&it));
         let mut acts = self.then.iter().filter(|(index, _)| is_destroyed(index));
         if acts.any(|(_, action)| action.act.as_ref().and_then(crate::txn::written_by).is_some()) {
             return Err(EntityError::invalid(

@@ -159,10 +159,7 @@ impl Joiner {
         if seeded_bug::is_on("B190") || seeded_bug::is_on("B191") && self.keeping.is_some() {
             return true;
         }
-        let state = |part: &Page| {
-            let shard = part.shard.as_ref().map(|shard| (shard.id, shard.generation));
-            (shard, part.read_at())
-        };
+        let state = |part: &Page| (part.shard_version(), part.read_at());
         self.parts.iter().all(is_in_snapshot) || self.parts.array_windows().all(|[a, b]| state(a) == state(b))
     }
 

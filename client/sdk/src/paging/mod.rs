@@ -12,6 +12,6 @@ mod size;
 
 pub(crate) use joiner::Joiner;
 pub(crate) use page::{At, Content, Order, Page};
-pub(crate) use pager::Pager;
+pub(crate) use pager::{Pager, WIDTH_MAX};
 pub(crate) use run::Run;
 pub(crate) use size::{PageSize, after_timeout};

@@ -95,7 +95,7 @@ impl Order {
     }
 
     /// From where a scan enters `first` to where it leaves `last`.
-    pub(super) fn span(self, first: &KeyRange, last: &KeyRange) -> KeyRange {
+    pub(crate) fn span(self, first: &KeyRange, last: &KeyRange) -> KeyRange {
         match self {
             Self::Ascending => between(&first.start, &last.end),
             Self::Descending => between(&last.start, &first.end),
@@ -110,8 +110,16 @@ impl Order {
         }
     }
 
+    /// The bound at which a scan leaves a range.
+    pub(crate) fn end_of(self, range: &KeyRange) -> &Bytes {
+        match self {
+            Self::Ascending => &range.end,
+            Self::Descending => &range.start,
+        }
+    }
+
     /// The bound at which a scan enters a range.
-    pub(super) fn entry(self, range: &KeyRange) -> &Bytes {
+    pub(crate) fn entry(self, range: &KeyRange) -> &Bytes {
         match self {
             Self::Ascending => &range.start,
             Self::Descending => &range.end,
@@ -221,6 +229,11 @@ impl Page {
     /// The revision that it shows.
     pub(super) fn read_at(&self) -> u64 {
         self.at_cut.unwrap_or(self.revision)
+    }
+
+    /// The id and range version of the shard that has answered.
+    pub(crate) fn shard_version(&self) -> Option<(u64, u64)> {
+        self.shard.as_ref().map(|shard| (shard.id, shard.generation))
     }
 
     /// Whether `rest` lies in the same shard and had no lock, so that a count can continue at this revision.

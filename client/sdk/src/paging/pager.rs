@@ -3,7 +3,7 @@
 //! A *round* begins when the caller needs a page that has not been requested. It requests that page, and divides
 //! another page's worth of bytes among the shards that follow. A shard that had more gets four times its share
 //! in a later round, the nearest first. A scan with a limit widens in three rounds: one shard, then as many as that
-//! shard's keys suggest, then all.
+//! shard's keys suggest, then all. The pieces of a range that lie in one shard are begun together.
 //!
 //! A scan of a snapshot also reads ahead within a shard, whose host tells where the following pages begin.
 //!
@@ -26,8 +26,8 @@ use crate::operation::KeyRange;
 use crate::setback::Refusal;
 use crate::watch::common;
 
-/// Shards that one round begins to read.
-const WIDTH_MAX: usize = 512;
+/// Shards, or pieces of them, that one round begins to read.
+pub(crate) const WIDTH_MAX: usize = 512;
 /// The same for the second round of a scan with a limit.
 const ESTIMATE_MIN: usize = 4;
 const ESTIMATE_MAX: usize = 32;
@@ -164,6 +164,12 @@ impl Pager {
 
     pub(crate) fn with_content(self, content: Content) -> Self {
         Self { content, ..self }
+    }
+
+    /// For a caller that needs no page larger than this, and about as much read ahead.
+    pub(crate) fn limit_pages(&mut self, bytes: usize) {
+        self.needed_bytes_max = bytes;
+        self.ahead_bytes_max = self.ahead_bytes_max.min(bytes.saturating_mul(2));
     }
 
     /// Reads the present where a cut was to be read. False if there is no such place.
@@ -313,11 +319,11 @@ impl Pager {
         }
     }
 
-    /// How many shards this round may begin to read, the first one included.
+    /// How many shards this round may begin to read, the first one included. 0: it only continues.
     fn width(&mut self, wanted: usize) -> usize {
         let first = &self.slots[0];
         if matches!(first.at, At::Revision(_)) || !matches!(first.state, State::Unread) {
-            return 1;
+            return 0;
         }
         if wanted == usize::MAX || self.has_widened {
             return WIDTH_MAX;
@@ -332,23 +338,30 @@ impl Pager {
         estimate.unwrap_or(ESTIMATE_MAX).clamp(ESTIMATE_MIN, ESTIMATE_MAX)
     }
 
-    /// Gives up to `width` unread shards a slot each, and returns how many of them follow the first.
+    /// Gives the unread pieces of up to `width` shards a slot each, and returns how many of them follow the
+    /// first.
     fn divide(&mut self, width: usize) -> usize {
         let (table, mut index, mut count) = (self.client.cluster.routes.table(), 0, 0);
-        while let Some(slot) = self.slots.get_mut(index) {
+        let (mut shards, mut last_shard) = (0, None);
+        while count < WIDTH_MAX
+            && let Some(slot) = self.slots.get_mut(index)
+        {
             index += 1;
             if index > 1 && !matches!(slot.state, State::Unread) {
                 continue;
-            }
-            count += 1;
-            if count == width {
-                break;
             }
             let shard = match self.order {
                 Order::Ascending => table.shard_of(&slot.range.start),
                 Order::Descending => table.shard_before(&slot.range.end),
             };
-            if let (first, Some(range)) = self.order.split(&slot.range, self.order.exit(shard)) {
+            shards += usize::from(last_shard.replace(shard.id) != Some(shard.id));
+            if shards > width {
+                break;
+            }
+            count += 1;
+            if shards < width
+                && let (first, Some(range)) = self.order.split(&slot.range, self.order.exit(shard))
+            {
                 let rest = Slot {
                     range,
                     at: slot.at,
@@ -358,7 +371,7 @@ impl Pager {
                 self.slots.insert(index, rest);
             }
         }
-        count - 1
+        count.saturating_sub(1)
     }
 
     fn request(&mut self, index: usize, wanted: usize, bytes: usize, received: &Arc<AtomicUsize>) {

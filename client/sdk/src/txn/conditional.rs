@@ -9,13 +9,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join, try_join_all};
+use tokio::task::coop::consume_budget;
 
-use super::commit::{Committed, SHARDS_MAX, Terms, anchor_in, cancel};
+use super::branch::{SCAN_PAIRS_MAX, check_ranges, check_size, checked, pairs_max};
+use super::commit::{Committed, Terms, anchor_in, cancel};
 use super::deadline::Deadline;
 use super::queue::{Footprint, check_rights};
 use super::revisions::{Executed, Revisions, Wait};
 use super::run::{Contender, Retries};
-use super::spans::{RangeMap, between, has_keys, single, written_by};
+use super::spans::{between, single, written_by};
 use super::tx::{Attempt, Read, bytes_of};
 use super::unchanged::{are_unchanged, compared_ranges, is_range};
 use crate::append::{self, as_append};
@@ -27,20 +29,15 @@ use crate::proto::action::Act;
 use crate::proto::action_result::Result as Acted;
 use crate::proto::compare::Operand;
 use crate::proto::{
-    Action, ActionResult, Compare, DeleteRangeResult, GetResult, KeyValue, Relation, Scan, ScanResult,
-    StepStatus, Transaction, TransactionResult, mutation, reply,
+    ActionResult, Compare, DeleteRangeResult, GetResult, KeyValue, Relation, Scan, ScanResult, StepStatus,
+    Transaction, TransactionResult, mutation, reply,
 };
 use crate::request::Operation;
 use crate::setback::Refusal;
 
 /// The limits of a transaction's results, as within a shard.
 const RESULT_BYTES_MAX: usize = 4 << 20;
-const SCAN_PAIRS_MAX: usize = 1_000;
 const RESULT_PAIRS_MAX: usize = 128 * SCAN_PAIRS_MAX;
-/// Comparisons and actions: the default of one shard, in as many shards as a transaction can span.
-const ACTIONS_MAX: usize = 128 * SHARDS_MAX;
-/// Even a scan without pairs returns a key.
-const SCANS_MAX: usize = SHARDS_MAX;
 /// Bounds the values in memory.
 const GETS_AT_ONCE: usize = 32;
 
@@ -52,6 +49,7 @@ impl Client {
         wait: Wait,
     ) -> BoxFuture<'_, Result<Executed, Failure>> {
         Box::pin(async move {
+            check_size(transaction.compares.len() + transaction.then.len() + transaction.otherwise.len())?;
             check_ranges(&transaction)?;
             append::prepare(&mut transaction, &request_id)?;
             let deadline = Deadline::new(self);
@@ -80,7 +78,7 @@ fn over_shards<'f>(
     wait: Wait,
 ) -> BoxFuture<'f, Result<Executed, Failure>> {
     Box::pin(async move {
-        let plan = Plan::new(transaction, request_id, wait)?;
+        let plan = Plan::new(&deadline.client, transaction, request_id, wait)?;
         let (mut done, read) = match plan.commit(deadline).await {
             Ok(committed) => committed,
             Err(failure) => (
@@ -112,10 +110,17 @@ pub(crate) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    pub(crate) fn new(transaction: &'a Transaction, request_id: Bytes, wait: Wait) -> Result<Self, Failure> {
-        let actions = transaction.compares.len() + transaction.then.len() + transaction.otherwise.len();
-        check_count("comparisons and actions", actions, ACTIONS_MAX)?;
-        let (then, otherwise) = (checked(&transaction.then)?, checked(&transaction.otherwise)?);
+    pub(crate) fn new(
+        client: &Client,
+        transaction: &'a Transaction,
+        request_id: Bytes,
+        wait: Wait,
+    ) -> Result<Self, Failure> {
+        let table = client.cluster.routes.table();
+        let (then, otherwise) = (
+            checked(&table, &transaction.then)?,
+            checked(&table, &transaction.otherwise)?,
+        );
         // A retry must find its request id whichever list it takes, and however the shards have changed.
         let first_append = then.iter().chain(&otherwise).find(|act| as_append(act).is_some());
         let anchor = first_append
@@ -145,14 +150,13 @@ impl<'a> Plan<'a> {
     }
 
     fn keys(&self) -> Footprint {
-        footprint(self.compares, &[&self.then[..], &self.otherwise].concat())
+        footprint(self.compares, self.then.iter().chain(&self.otherwise))
     }
 
     /// Appends do not queue behind each other.
     fn queued_keys(&self) -> Footprint {
         let acts = self.then.iter().chain(&self.otherwise);
-        let acts = Vec::from_iter(acts.filter(|act| as_append(act).is_none()).cloned());
-        footprint(self.compares, &acts)
+        footprint(self.compares, acts.filter(|act| as_append(act).is_none()))
     }
 
     /// As within one shard, the caller also needs the rights for what is not executed.
@@ -238,8 +242,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-fn footprint(compares: &[Compare], acts: &[Act]) -> Footprint {
-    let read = acts.iter().filter_map(|act| match act {
+fn footprint<'a>(compares: &[Compare], acts: impl Iterator<Item = &'a Act> + Clone) -> Footprint {
+    let read = acts.clone().filter_map(|act| match act {
         Act::Get(get) => Some(single(&get.key)),
         Act::Scan(scan) => Some(between(&scan.start, &scan.end)),
         Act::Put(put) => (put.return_previous || put.add.is_some()).then(|| single(&put.key)),
@@ -252,17 +256,13 @@ fn footprint(compares: &[Compare], acts: &[Act]) -> Footprint {
     });
     Footprint {
         reads: compared.chain(read).map(|range| (range, ())).collect(),
-        writes: acts
-            .iter()
-            .filter_map(written_by)
-            .map(|range| (range, ()))
-            .collect(),
+        writes: acts.filter_map(written_by).map(|range| (range, ())).collect(),
     }
 }
 
 /// A transaction races if it overwrites the very state that it expects.
 fn contender(compares: &[Compare], then: &[Act]) -> Contender {
-    let written = footprint(&[], then).writes;
+    let written = footprint(&[], then.iter()).writes;
     let is_swap = |compare: &Compare| {
         compare.relation() == Relation::Equal
             && matches!(
@@ -311,58 +311,6 @@ pub(crate) async fn recorded_outcome(
         }),
         _ => None,
     })
-}
-
-/// Refuses swapped bounds in either branch.
-fn check_ranges(transaction: &Transaction) -> Result<(), Failure> {
-    let mut actions = transaction.then.iter().chain(&transaction.otherwise);
-    actions.try_for_each(|action| action.act.as_ref().map_or(Ok(()), check_range))
-}
-
-pub(crate) fn check_range(act: &Act) -> Result<(), Failure> {
-    match act {
-        Act::Scan(scan) => between(&scan.start, &scan.end).check_order(),
-        Act::DeleteRange(keys) => between(&keys.start, &keys.end).check_order(),
-        Act::Get(_) | Act::Put(_) | Act::Delete(_) => Ok(()),
-    }
-}
-
-fn check_count(what: &str, count: usize, limit: usize) -> Result<(), Failure> {
-    let cause = || format!("the transaction has {count} {what}; the limit over shards is {limit}");
-    (count <= limit)
-        .then_some(())
-        .ok_or_else(|| Failure::refused(Refusal::TooLarge, cause()))
-}
-
-fn checked(list: &[Action]) -> Result<Vec<Act>, Failure> {
-    let invalid = |cause| Failure::refused(Refusal::Invalid, cause);
-    let acts: Option<Vec<Act>> = list.iter().map(|action| action.act.clone()).collect();
-    let acts = acts.ok_or_else(|| invalid("an action is empty"))?;
-    let scans = acts.iter().filter(|act| matches!(act, Act::Scan(_)));
-    check_count("scans in one branch", scans.count(), SCANS_MAX)?;
-    let mut changed = RangeMap::default();
-    for range in acts
-        .iter()
-        .filter(|act| as_append(act).is_none())
-        .filter_map(written_by)
-    {
-        if !has_keys(&range) {
-            return Err(invalid("a deleted range must end after its start"));
-        }
-        if changed.overlapping(&range).next().is_some() {
-            return Err(invalid("a branch of a transaction may change each key only once"));
-        }
-        changed.insert(range, ());
-    }
-    let reads_past = |act: &Act| match act {
-        Act::Get(get) => get.revision > 0,
-        Act::Scan(scan) => scan.revision > 0,
-        _ => false,
-    };
-    match acts.iter().any(reads_past) {
-        true => Err(invalid("a transaction cannot read at a past revision")),
-        false => Ok(acts),
-    }
 }
 
 /// A false outcome rests on one comparison alone, so changes to the other keys must not make it conflict.
@@ -457,7 +405,7 @@ fn holds(compare: &Compare, pair: Option<KeyValue>) -> bool {
 async fn evaluate(attempt: &Attempt, acts: &[Act]) -> Result<Vec<Option<Acted>>, Failure> {
     let (mut results, mut get_bytes, mut scan_bytes) = (Vec::new(), 0, RESULT_BYTES_MAX);
     let mut pairs_left = RESULT_PAIRS_MAX;
-    for acts in acts.chunks(GETS_AT_ONCE) {
+    for acts in batches(acts) {
         let stored_bytes = AtomicUsize::new(0);
         let gets = Vec::from_iter(
             acts.iter()
@@ -465,6 +413,7 @@ async fn evaluate(attempt: &Attempt, acts: &[Act]) -> Result<Vec<Option<Acted>>,
         );
         let mut stored = try_join_all(gets).await?.into_iter();
         for act in acts {
+            consume_budget().await;
             let pair = returned_key(act).and_then(|key| attempt.visible(key, stored.next().flatten()));
             get_bytes += pair.as_ref().map_or(0, |pair| pair.value.len());
             results.push(match act {
@@ -494,6 +443,18 @@ async fn evaluate(attempt: &Attempt, acts: &[Act]) -> Result<Vec<Option<Acted>>,
     Ok(results)
 }
 
+/// Divides a list into runs that each read up to [`GETS_AT_ONCE`] keys, however many writes lie between
+/// those.
+fn batches(acts: &[Act]) -> Vec<&[Act]> {
+    let mut gets = 0_usize;
+    let batches = acts.split_inclusive(|act| {
+        let is_get = returned_key(act).is_some();
+        gets += usize::from(is_get);
+        is_get && gets.is_multiple_of(GETS_AT_ONCE)
+    });
+    batches.collect()
+}
+
 /// The single key whose value an action returns.
 fn returned_key(act: &Act) -> Option<&Bytes> {
     match act {
@@ -517,11 +478,7 @@ async fn scan(
             ..ScanResult::default()
         });
     }
-    let limit = match scan.limit {
-        0 => SCAN_PAIRS_MAX,
-        limit => SCAN_PAIRS_MAX.min(limit as usize),
-    };
-    let limit = limit.min(pairs_left);
+    let limit = pairs_max(scan).min(pairs_left);
     let pairs = attempt
         .scan(range, Order::of(scan), limit + 1, *bytes_left)
         .await?;

@@ -1,12 +1,15 @@
 //! Transactions and snapshots over shards. The client coordinates; see `docs/internals/transactions.md`.
 //!
 //! - [`tx`]: one attempt's reads and buffered writes. [`function`]: slips in their use. [`run`]: retries. [`queue`]: waiting for busy keys.
-//! - [`conditional`]: `transact` on top of both. [`unchanged`]: its range comparisons. [`revisions`]: those of its results.
+//! - [`writes`]: the buffer of writes. [`ranges`]: scans and counts, which see them.
+//! - [`conditional`]: `transact` on top of attempts. [`branch`]: its checks.
+//!   [`unchanged`]: its range comparisons. [`revisions`]: those of its results.
 //! - [`commit`]: two-phase commit. [`cleanup`]: what follows the outcome. [`renewal`]: keeping a slow commit alive.
 //! - [`proof`] and [`ticket`]: an attempt and its retries, as a caller in another process carries them. [`sealed`]: their bytes.
 //! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them. [`available`]: a cut without lost shards.
 
 mod available;
+mod branch;
 mod cleanup;
 mod commit;
 mod conditional;
@@ -18,6 +21,7 @@ mod keep;
 mod predict;
 mod proof;
 mod queue;
+mod ranges;
 mod renewal;
 mod revisions;
 mod run;
@@ -28,10 +32,12 @@ mod ticket;
 mod token;
 mod tx;
 mod unchanged;
+mod writes;
 
 pub use available::AvailableCut;
+pub(crate) use branch::{check_range, check_size};
 pub(crate) use commit::{Committed, Coordinator, Terms, anchor_in, cancel};
-pub(crate) use conditional::{Plan, check_range, earlier_outcome, recorded_outcome};
+pub(crate) use conditional::{Plan, earlier_outcome, recorded_outcome};
 pub(crate) use deadline::Deadline;
 pub use error::TxError;
 pub(crate) use function::refuse_within_function;
@@ -51,3 +57,4 @@ pub use token::{SnapshotToken, TokenError};
 pub use tx::Tx;
 pub(crate) use tx::{Attempt, bytes_of};
 pub(crate) use unchanged::{are_unchanged, compared_ranges, is_range};
+pub(crate) use writes::Writes;

@@ -8,7 +8,7 @@ use prost::Message;
 use super::cut::pass;
 use super::deadline::Deadline;
 use super::sealed::{pack, seal, unpack, unseal};
-use super::spans::{RangeMap, single};
+use super::spans::{RangeMap, pieces, single};
 use super::ticket::Ticket;
 use super::tx::Attempt;
 use crate::Client;
@@ -114,6 +114,19 @@ impl Proof {
         for (range, revision) in self.place.iter() {
             attempt.note_read(range.clone(), *revision, None);
         }
+    }
+
+    /// The requests that [`Self::is_stale`] takes at most.
+    pub(crate) fn requests_max(&self, client: &Client) -> usize {
+        let table = client.cluster.routes.table();
+        let spans = self.place.iter().chain(self.keys.iter());
+        let mut shards = Vec::from_iter(
+            spans
+                .flat_map(|(range, _)| pieces(&table, range))
+                .map(|(shard, _)| shard),
+        );
+        shards.dedup();
+        shards.len()
     }
 
     /// Whether a home reports that the read has changed, or is being changed. Only for the caller's information.

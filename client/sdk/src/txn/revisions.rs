@@ -164,6 +164,8 @@ impl Revisions {
     /// Adds the revisions to the results of `acts`, and to the pairs that the transaction read after writing them.
     pub(super) fn attach(mut self, mut result: TransactionResult, acts: &[Act], first: &Bytes) -> Executed {
         self.include_commit();
+        // Each scan would otherwise pass every key that was read or written in its range.
+        self.keys = std::mem::take(&mut self.keys).coalesced();
         for pair in result.results.iter_mut().flat_map(pairs_read) {
             for revision in [&mut pair.create_revision, &mut pair.mod_revision] {
                 if *revision == 0 {
@@ -250,8 +252,9 @@ fn pairs_read(result: &mut ActionResult) -> &mut [KeyValue] {
     }
 }
 
-fn unanimous(revisions: impl Iterator<Item = Option<u64>>) -> Option<u64> {
-    revisions.reduce(|a, b| a.filter(|_| a == b))?
+fn unanimous(mut revisions: impl Iterator<Item = Option<u64>>) -> Option<u64> {
+    let first = revisions.next()??;
+    revisions.all(|other| other == Some(first)).then_some(first)
 }
 
 #[cfg(test)]

@@ -281,8 +281,10 @@ impl Retries {
             let failed = self.latest.take();
             let failed = failed.map(|(attempt, before)| Failed::of(&attempt, before.saturating_sub(left)));
             let attempt = match self.admit(failed.as_ref()).await? {
-                (cut, false) => Attempt::unconfirmed(self.deadline.clone(), cut, self.prediction.take()),
-                (cut, true) => Attempt::new(self.deadline.clone(), cut),
+                (cut, false) => {
+                    Attempt::unconfirmed(self.deadline.clone(), cut.into(), self.prediction.take())
+                }
+                (cut, true) => Attempt::new(self.deadline.clone(), cut.into()),
             };
             self.latest = Some((Arc::clone(&attempt), self.deadline.left()));
             Ok(attempt)

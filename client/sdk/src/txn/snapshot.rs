@@ -157,7 +157,7 @@ impl Cut {
     /// The parts of `range` that it covers, in key order.
     pub(super) fn pieces(&self, range: &KeyRange) -> impl Iterator<Item = (KeyRange, At)> {
         self.0
-            .iter()
+            .within(range)
             .filter_map(|(piece, revision)| Some((common(piece, range)?, At::Cut(*revision))))
     }
 }

@@ -1,7 +1,7 @@
 //! Key ranges: kept disjoint, and divided among shards.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
 
@@ -10,7 +10,6 @@ use crate::proto::action::Act;
 use crate::proto::{ReadSpan, TxnPart};
 use crate::request::nearer;
 use crate::routes::RoutingTable;
-use crate::watch::common;
 
 /// Disjoint ranges, each with a value.
 #[derive(Debug, Clone)]
@@ -48,18 +47,45 @@ impl<V: Clone> RangeMap<V> {
 
     /// The last first.
     pub(super) fn overlapping(&self, range: &KeyRange) -> impl Iterator<Item = &(KeyRange, V)> {
-        let end = if range.end.is_empty() {
-            Unbounded
-        } else {
-            Excluded(range.end.clone())
+        self.within(range).rev()
+    }
+
+    /// The same in key order.
+    pub(super) fn within<'a>(
+        &'a self,
+        range: &KeyRange,
+    ) -> impl DoubleEndedIterator<Item = &'a (KeyRange, V)> + use<'a, V> {
+        let start = self
+            .at(&range.start)
+            .map_or(&range.start, |(first, _)| &first.start);
+        let end = match range.end.is_empty() {
+            true => Unbounded,
+            false if has_keys(range) => Excluded(&range.end),
+            false => Excluded(start),
         };
-        let entries = self.0.range((Unbounded, end)).rev().map(|(_, entry)| entry);
-        entries.take_while(move |(other, _)| common(other, range).is_some())
+        let entries = self.0.range::<Bytes, _>((Included(start), end));
+        entries.map(|(_, entry)| entry)
     }
 
     pub(crate) fn at(&self, key: &Bytes) -> Option<&(KeyRange, V)> {
-        let (_, entry) = self.0.range(..=key.clone()).next_back()?;
+        let (_, entry) = self.0.range::<Bytes, _>(..=key).next_back()?;
         entry.0.contains(key).then_some(entry)
+    }
+
+    /// Joins neighbors that have equal values.
+    pub(super) fn coalesced(self) -> Self
+    where
+        V: PartialEq,
+    {
+        let mut entries = Vec::from_iter(self.0);
+        entries.dedup_by(|(_, (next, value)), (_, (last, last_value))| {
+            let is_joined = last.end == next.start && last_value == value;
+            if is_joined {
+                last.end = next.end.clone();
+            }
+            is_joined
+        });
+        Self(entries.into_iter().collect())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(KeyRange, V)> {
@@ -158,6 +184,8 @@ mod tests {
                     map.iter().filter(|(range, _)| range.contains(&key)).count() <= 1,
                     "{map:?}"
                 );
+                let joined = map.clone().coalesced();
+                assert_eq!(joined.at(&key).map(|(_, value)| value), model.get(&key));
             }
         }
     }

@@ -16,8 +16,8 @@ use super::run::{Failed, Retries, Standing};
 use super::sealed::{SPANS_MAX, pack, seal, unpack, unseal};
 use super::spans::RangeMap;
 use super::tx::Attempt;
-use crate::Client;
 use crate::error::Failure;
+use crate::{Client, KeyRange};
 
 const KIND: &str = "ticket";
 
@@ -29,7 +29,7 @@ pub(crate) struct Ticket {
     failed: Failed,
     /// The next attempt has yet to wait for its turn.
     must_wait: bool,
-    cut: Cut,
+    cut: Arc<Cut>,
     pub(super) cut_id: u64,
     /// The attempt's reads ask the quorum.
     pub(super) is_confirmed: bool,
@@ -74,7 +74,8 @@ impl Ticket {
     pub(crate) async fn wait_for_turn(&mut self, deadline: &Deadline) -> Result<(), Failure> {
         if self.must_wait {
             let mut retries = self.resume(deadline);
-            (self.cut, self.is_confirmed) = retries.admit(Some(&self.failed)).await?;
+            let (cut, is_confirmed) = retries.admit(Some(&self.failed)).await?;
+            (self.cut, self.is_confirmed) = (cut.into(), is_confirmed);
             (self.standing, self.must_wait) = (retries.suspend(), false);
             self.cut_id = deadline.client.shared().random() | 1;
         }
@@ -89,9 +90,14 @@ impl Ticket {
     /// A new log of reads and writes. `may_be_confirmed` is false if it will get reads that did not ask the quorum.
     pub(crate) fn attempt(&self, deadline: &Deadline, may_be_confirmed: bool) -> Arc<Attempt> {
         match self.is_confirmed && may_be_confirmed {
-            true => Attempt::new(deadline.clone(), self.cut.clone()),
-            false => Attempt::unconfirmed(deadline.clone(), self.cut.clone(), None),
+            true => Attempt::new(deadline.clone(), Arc::clone(&self.cut)),
+            false => Attempt::unconfirmed(deadline.clone(), Arc::clone(&self.cut), None),
         }
+    }
+
+    /// The pieces of its cut in a range, each of which takes a request of its own.
+    pub(crate) fn pieces_in(&self, range: &KeyRange) -> impl Iterator<Item = &KeyRange> {
+        self.cut.0.within(range).map(|(piece, _)| piece)
     }
 
     pub(crate) fn to_bytes(&self, client: &Client) -> Bytes {
@@ -131,7 +137,7 @@ impl Ticket {
                 took: Duration::from_millis(encoded.took_ms.into()),
             },
             must_wait: encoded.must_wait,
-            cut: Cut(unpack(encoded.cut, &mut room)?),
+            cut: Cut(unpack(encoded.cut, &mut room)?).into(),
             cut_id: encoded.cut_id,
             is_confirmed: encoded.is_confirmed,
         })

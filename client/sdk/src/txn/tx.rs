@@ -1,7 +1,6 @@
 //! One attempt of a transaction: what it has read, and the writes that it has buffered.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -14,15 +13,16 @@ use super::function::Function;
 use super::predict::Prediction;
 use super::queue::Footprint;
 use super::spans::{RangeMap, single, written_by};
+use super::writes::{Writes, is_add};
 use crate::Action;
-use crate::add::{adding, checked_sum, sum};
+use crate::add::{adding, sum};
 use crate::append::PendingKey;
 use crate::entity::Visited;
 use crate::error::{End, Failure};
 use crate::expiry::Expiry;
 use crate::operation::KeyRange;
 use crate::own_leases::lease_use;
-use crate::paging::{At, Content, Order, Page, Pager};
+use crate::paging::Order;
 use crate::proto::action::Act;
 use crate::proto::action_result::Result as Acted;
 use crate::proto::{Delete, DeleteRange, Hold, KeyValue, Put, Transaction, mutation, reply};
@@ -46,7 +46,7 @@ pub(crate) struct Attempt {
     /// For reads that count only once they are validated.
     unconfirmed: Option<Deadline>,
     /// Keys that lie in it are read there.
-    cut: Cut,
+    pub(super) cut: Arc<Cut>,
     pub(super) prediction: Option<Prediction>,
     pub(crate) entities: Visited,
     pub(crate) function: Function,
@@ -55,18 +55,15 @@ pub(crate) struct Attempt {
 
 #[derive(Debug)]
 pub(super) struct Read {
-    range: KeyRange,
+    pub(super) range: KeyRange,
     pub(super) revision: u64,
-    at_cut: Option<u64>,
+    pub(super) at_cut: Option<u64>,
 }
 
 #[derive(Debug, Default)]
-struct Log {
+pub(super) struct Log {
     reads: Vec<Read>,
-    /// The bounds of a range delete are those of its entry, which later writes may have narrowed.
-    writes: RangeMap<Act>,
-    /// In their order.
-    appends: Vec<(Put, PendingKey)>,
+    pub(super) writes: Writes,
 }
 
 impl Tx {
@@ -178,7 +175,7 @@ impl Tx {
 }
 
 impl Attempt {
-    pub(super) fn new(deadline: Deadline, cut: Cut) -> Arc<Self> {
+    pub(super) fn new(deadline: Deadline, cut: Arc<Cut>) -> Arc<Self> {
         Arc::new(Self {
             deadline,
             unconfirmed: None,
@@ -191,7 +188,11 @@ impl Attempt {
     }
 
     /// Its reads save the round trip to a quorum. They are always validated, so nothing depends on clocks.
-    pub(super) fn unconfirmed(deadline: Deadline, cut: Cut, prediction: Option<Prediction>) -> Arc<Self> {
+    pub(super) fn unconfirmed(
+        deadline: Deadline,
+        cut: Arc<Cut>,
+        prediction: Option<Prediction>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             unconfirmed: Some(deadline.unconfirmed()),
             deadline,
@@ -253,7 +254,7 @@ impl Attempt {
 
     /// Reads a key as the buffered writes leave it. A put or deletion among them spares the read, and its conflicts.
     pub(crate) async fn get_unless_replaced(&self, key: Bytes) -> Result<Option<KeyValue>, Failure> {
-        let is_replaced = self.log().writes.at(&key).is_some_and(|(_, act)| !is_add(act));
+        let is_replaced = self.log().writes.at(&key).is_some_and(|act| !is_add(act));
         let stored = match is_replaced {
             true => None,
             false => self.stored(key.clone()).await?,
@@ -266,7 +267,7 @@ impl Attempt {
     pub(crate) async fn check_sums(&self, pairs: &[KeyValue]) -> Result<(), Failure> {
         for pair in pairs {
             let delta = match self.log().writes.at(&pair.key) {
-                Some((_, Act::Put(put))) if pair.value.is_empty() => put.add,
+                Some(Act::Put(put)) if pair.value.is_empty() => put.add,
                 _ => None,
             };
             if let Some(delta) = delta {
@@ -313,11 +314,11 @@ impl Attempt {
     }
 
     pub(crate) fn visible(&self, key: &Bytes, stored: Option<KeyValue>) -> Option<KeyValue> {
-        self.log().visible(key, stored, self.now_ms())
+        self.log().writes.visible(key, stored, self.now_ms())
     }
 
     /// By the hosts' clocks, which are known after any read.
-    fn now_ms(&self) -> u64 {
+    pub(super) fn now_ms(&self) -> u64 {
         let shared = self.deadline.client.shared();
         shared
             .hints
@@ -338,99 +339,25 @@ impl Attempt {
             .await?)
     }
 
-    /// Stops after the page with which the pairs exceed `bytes_max`.
-    pub(crate) fn scan(
-        &self,
-        range: KeyRange,
-        order: Order,
-        limit: usize,
-        bytes_max: usize,
-    ) -> BoxFuture<'_, Result<Vec<KeyValue>, Failure>> {
-        Box::pin(async move {
-            self.before_read(&range.start).await;
-            let (pieces, reader) = self.pieces(&range);
-            let mut pager = Pager::new(reader.caller(), pieces.iter().cloned()).with_order(order);
-            let (mut pairs, mut bytes) = (Vec::new(), 0);
-            while pairs.len() < limit
-                && bytes <= bytes_max
-                && let Some(page) = next_page(&mut pager, reader, limit - pairs.len()).await?
-            {
-                let visible = self
-                    .log()
-                    .read_page(page, order, limit - pairs.len(), self.now_ms());
-                bytes += visible.iter().map(bytes_of).sum::<usize>();
-                pairs.extend(visible);
-            }
-            Ok(pairs)
-        })
-    }
-
-    /// Hosts count the keys between the buffered writes.
-    pub(crate) fn count(&self, range: KeyRange) -> BoxFuture<'_, Result<u64, Failure>> {
-        Box::pin(async move {
-            self.before_read(&range.start).await;
-            let ((mut pieces, reader), mut count) = (self.pieces(&range), 0);
-            for (written, act) in self.log().writes.overlapping(&range) {
-                pieces.remove(written);
-                count += u64::from(!matches!(act, Act::Delete(_) | Act::DeleteRange(_)));
-            }
-            let mut pager = Pager::new(reader.caller(), pieces.iter().cloned()).with_content(Content::Count);
-            while let Some(page) = next_page(&mut pager, reader, usize::MAX).await? {
-                count += page.count;
-                self.log().add_read(page.covered, page.revision, page.at_cut);
-            }
-            Ok(count)
-        })
-    }
-
-    /// The state in which each part of a range is read, and under which deadline.
-    fn pieces(&self, range: &KeyRange) -> (RangeMap<At>, &Deadline) {
-        let at_cut = self
-            .cut
-            .0
-            .overlapping(range)
-            .next()
-            .map(|(_, revision)| *revision);
-        let present = std::iter::once((range.clone(), At::Present));
-        (
-            present.chain(self.cut.pieces(range)).collect(),
-            self.reader(at_cut),
-        )
-    }
-
     pub(crate) fn add(&self, key: Bytes, stored: Option<KeyValue>, delta: i64) -> Result<i64, Failure> {
-        self.log().add(adding(key, delta, Expiry::Never), stored)
+        self.log().writes.add(adding(key, delta, Expiry::Never), stored)
     }
 
     /// Like [`Self::write`], but an add builds on the key's earlier write. It does not read the key.
     pub(crate) fn write_in_order(&self, act: Act) -> Result<(), Failure> {
-        match act {
-            Act::Put(add) if add.add.is_some() => drop(self.log().add(add, None)?),
-            other => self.write(other),
-        }
-        Ok(())
+        self.log().writes.insert_in_order(act)
     }
 
     pub(crate) fn write(&self, act: Act) {
-        match (written_by(&act), act) {
-            (_, Act::Put(put)) if put.append.is_some() => self.append(put, PendingKey::default()),
-            (Some(range), act) => {
-                let mut log = self.log();
-                if matches!(act, Act::DeleteRange(_)) {
-                    log.appends.retain(|(put, _)| !range.contains(&put.key));
-                }
-                log.writes.insert(range, act);
-            }
-            (None, _) => {}
-        }
+        self.log().writes.insert(act);
     }
 
     pub(crate) fn append(&self, put: Put, pending: PendingKey) {
-        self.log().appends.push((put, pending));
+        self.log().writes.append(put, pending);
     }
 
     pub(super) fn appends(&self) -> Vec<(Put, PendingKey)> {
-        self.log().appends.clone()
+        self.log().writes.appends()
     }
 
     /// Records ranges that are unchanged since before this attempt, and so were the same at its cut.
@@ -467,15 +394,15 @@ impl Attempt {
     }
 
     pub(super) fn has_writes(&self) -> bool {
-        let log = self.log();
-        log.writes.iter().next().is_some() || !log.appends.is_empty()
+        !self.log().writes.is_empty()
     }
 
     pub(super) fn footprint(&self) -> Footprint {
         let log = self.log();
         let reads: RangeMap<()> = log.reads.iter().map(|read| (read.range.clone(), ())).collect();
         // Appends queue only if they follow a scan of their prefix, which makes them conflict.
-        let appended = log.appends.iter().filter(|(put, _)| reads.at(&put.key).is_some());
+        let appends = log.writes.appends();
+        let appended = appends.iter().filter(|(put, _)| reads.at(&put.key).is_some());
         let written = log.writes.iter().map(|(range, _)| range.clone());
         let written = appended.map(|(put, _)| single(&put.key)).chain(written);
         Footprint {
@@ -506,7 +433,7 @@ impl Attempt {
         })
     }
 
-    async fn before_read(&self, key: &Bytes) {
+    pub(super) async fn before_read(&self, key: &Bytes) {
         if let Some(prediction) = &self.prediction {
             prediction.before_read(key).await;
         }
@@ -519,50 +446,12 @@ impl Attempt {
             .unwrap_or(&self.deadline)
     }
 
-    fn log(&self) -> MutexGuard<'_, Log> {
+    pub(super) fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().expect("no panic under this lock")
     }
 }
 
 impl Log {
-    /// Folds an add into the key's buffered write, since a commit changes each key once.
-    fn add(&mut self, add: Put, stored: Option<KeyValue>) -> Result<i64, Failure> {
-        let delta = add.add.unwrap_or(0);
-        let sum = sum(self.visible(&add.key, stored, 0).as_ref(), delta)?;
-        let mut put = match self.writes.at(&add.key) {
-            None => Put { add: Some(0), ..add },
-            Some((_, Act::Put(put))) => put.clone(),
-            Some(_) => Put { add: None, ..add },
-        };
-        match &mut put.add {
-            Some(total) => *total = checked_sum(*total, delta)?,
-            None => put.value = sum.to_string().into(),
-        }
-        self.writes.insert(single(&put.key), Act::Put(put));
-        Ok(sum)
-    }
-
-    /// The first `limit` visible pairs of a page. The keys beyond them do not count as read.
-    fn read_page(&mut self, mut page: Page, order: Order, limit: usize, now_ms: u64) -> Vec<KeyValue> {
-        let written = self.writes.overlapping(&page.covered);
-        let mut stored = BTreeMap::from_iter(written.map(|(range, _)| (range.start.clone(), None)));
-        stored.extend(page.pairs.into_iter().map(|pair| (pair.key.clone(), Some(pair))));
-        let visible = stored
-            .into_iter()
-            .filter_map(|(key, pair)| self.visible(&key, pair, now_ms));
-        let pairs = match order {
-            Order::Ascending => Vec::from_iter(visible.take(limit)),
-            Order::Descending => Vec::from_iter(visible.rev().take(limit)),
-        };
-        match (pairs.get(limit - 1), order) {
-            (Some(last), Order::Ascending) => page.covered.end = single(&last.key).end,
-            (Some(last), Order::Descending) => page.covered.start = single(&last.key).start,
-            (None, _) => {}
-        }
-        self.add_read(page.covered, page.revision, page.at_cut);
-        pairs
-    }
-
     fn add_read(&mut self, range: KeyRange, revision: u64, at_cut: Option<u64>) {
         self.reads.push(Read {
             range,
@@ -570,54 +459,13 @@ impl Log {
             at_cut,
         });
     }
-
-    fn visible(&self, key: &Bytes, stored: Option<KeyValue>, now_ms: u64) -> Option<KeyValue> {
-        match self.writes.at(key) {
-            None => stored,
-            Some((_, Act::Put(put))) => {
-                // An add without a sum fails the commit.
-                let sum = put.add.and_then(|delta| sum(stored.as_ref(), delta).ok());
-                let (lease, expires_at_ms) = match (&stored, put.add) {
-                    (Some(kept), Some(_)) => (kept.lease, kept.expires_at_ms),
-                    _ if put.ttl_ms > 0 => (0, now_ms.saturating_add(put.ttl_ms)),
-                    _ => (put.lease, put.expires_at_ms),
-                };
-                let before = stored.unwrap_or_default();
-                Some(KeyValue {
-                    key: key.clone(),
-                    value: sum.map_or_else(|| put.value.clone(), |sum| sum.to_string().into()),
-                    create_revision: before.create_revision,
-                    mod_revision: 0,
-                    version: before.version + 1,
-                    lease,
-                    expires_at_ms,
-                })
-            }
-            Some(_) => None,
-        }
-    }
-}
-
-/// Falls back on the present if the cut is compacted.
-async fn next_page(pager: &mut Pager, reader: &Deadline, wanted: usize) -> Result<Option<Page>, Failure> {
-    loop {
-        pager.client.options.deadline = reader.left();
-        let page = pager.next(wanted).await;
-        if !(is_compacted(&page) && pager.leave_cut()) {
-            return page;
-        }
-    }
-}
-
-fn is_add(act: &Act) -> bool {
-    matches!(act, Act::Put(put) if put.add.is_some())
 }
 
 pub(crate) fn bytes_of(pair: &KeyValue) -> usize {
     pair.key.len() + pair.value.len()
 }
 
-fn is_compacted<T>(read: &Result<T, Failure>) -> bool {
+pub(super) fn is_compacted<T>(read: &Result<T, Failure>) -> bool {
     matches!(
         read,
         Err(Failure {

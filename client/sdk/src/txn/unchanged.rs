@@ -23,6 +23,8 @@ use crate::watch::common;
 
 /// Between two checks of a locked range.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Of all compared ranges, as their snapshots divide them.
+const PIECES_MAX: usize = 1 << 17;
 
 pub(crate) fn is_range(compare: &Compare) -> bool {
     matches!(compare.operand, Some(Operand::Unchanged(_)))
@@ -42,6 +44,11 @@ pub(crate) fn compared_ranges(deadline: &Deadline, compares: &[Compare]) -> Resu
             let within = SnapshotToken::from_bytes(&since.snapshot)
                 .and_then(|token| token.within(deadline.client.shared(), &between(&compare.key, &since.end)));
             pieces.extend(within.map_err(|error| Failure::refused(Refusal::Invalid, error.to_string()))?);
+            if pieces.len() > PIECES_MAX {
+                let cause =
+                    format!("the compared ranges together span more than the limit of {PIECES_MAX} shards");
+                return Err(Failure::refused(Refusal::TooLarge, cause));
+            }
         }
     }
     pieces.sort_by_key(|(_, revision)| Reverse(*revision));

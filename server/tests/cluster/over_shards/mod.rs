@@ -5,6 +5,7 @@ mod differential;
 mod equivalence;
 mod instants;
 mod locks;
+mod own_writes;
 mod requests;
 mod revisions;
 mod rounds;

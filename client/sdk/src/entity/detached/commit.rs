@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, join_all, try_join, try_join_all};
+use tokio::task::coop::consume_budget;
 
 use super::{Detached, Write, check_entity_count};
 use crate::KeyRange;
@@ -22,8 +23,9 @@ use crate::txn::{
     Attempt, Committed, Proof, RangeMap, Retries, SPANS_MAX, Terms, Ticket, anchor_in, between, written_by,
 };
 
-/// The proofs that are checked to name the stale ones. Each takes a request.
-const NAMED_PROOFS_MAX: usize = 1_024;
+/// The requests that check the first proofs, to name the stale ones. Each proof takes one for each of its
+/// shards.
+const STALE_CHECKS_MAX: usize = 2_048;
 
 /// What a function has read and written.
 #[derive(Debug, Default)]
@@ -122,7 +124,7 @@ impl Committing<'_> {
             Err(failure) => return Err(failure),
         };
         let took = left.saturating_sub(deadline.left());
-        let named = if refusal.is_some() { 0 } else { NAMED_PROOFS_MAX };
+        let named = if refusal.is_some() { 0 } else { self.named_proofs() };
         let checks = Vec::from_iter(
             self.proofs
                 .iter()
@@ -145,6 +147,17 @@ impl Committing<'_> {
         }
     }
 
+    /// How many proofs are checked after a conflict.
+    fn named_proofs(&self) -> usize {
+        let mut requests = 0;
+        let fits = |proof: &&Proof| {
+            let is_within = requests < STALE_CHECKS_MAX;
+            requests += proof.requests_max(&self.call.deadline.client).max(1);
+            is_within
+        };
+        self.proofs.iter().take_while(fits).count()
+    }
+
     /// The inner error means that this copy had no effect, and names the lock that is lost, if any.
     async fn attempt(
         &self,
@@ -161,6 +174,7 @@ impl Committing<'_> {
         let (opened, held) = try_join(self.open(attempt, |_| true), try_join_all(locks)).await?;
         let stored = self.stored(&opened)?;
         for (write, action) in self.writes.values().zip(&stored) {
+            consume_budget().await;
             if let Some(act) = action.act.clone() {
                 write.apply(attempt, opened.get(write.entity.as_str()), act)?;
             }

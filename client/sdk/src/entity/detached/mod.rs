@@ -5,6 +5,7 @@
 //! queues from one attempt to the next. So consecutive calls may go to different hosts.
 
 mod commit;
+mod plan;
 mod read;
 
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::txn::{Attempt, Deadline, Ticket, check_range, written_by};
 use crate::{Client, KeyRange};
 
 pub use commit::{Commit, Verdict};
-pub use read::{Proven, Selection};
+pub use plan::{PlannedRead, Selection};
+pub use read::Proven;
 
 /// One call of a detached transaction.
 pub struct Detached {

@@ -1,41 +1,23 @@
 //! The reads of a detached transaction. Each is an attempt of its own, which ends in a proof.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join};
+use tokio::task::coop::consume_budget;
 
-use super::{Detached, Write};
+use super::Detached;
+use super::plan::{PlannedRead, Selection, order_of};
 use crate::KeyRange;
-use crate::entity::handle::check_key;
 use crate::entity::layout::own_key;
+use crate::entity::transaction::stored_act;
 use crate::entity::{Entity, EntityError, TxEntity};
 use crate::error::Failure;
 use crate::grpc::PageBudget;
-use crate::paging::Order;
-use crate::proto::{KeyValue, ScanResult};
+use crate::proto::action::Act;
+use crate::proto::{DeleteRange, KeyValue, ScanResult};
 use crate::txn::{Attempt, Proof, Visit, bytes_of, single};
 
 /// A page ends with the pairs that take it beyond this size.
 const PAGE_BYTES: usize = 1 << 20;
-
-/// What to read.
-#[derive(Debug, Clone)]
-pub enum Selection {
-    /// One key.
-    Key(Bytes),
-    /// The first pairs of a range.
-    Page {
-        /// The keys.
-        range: KeyRange,
-        /// The pairs at most; not 0.
-        limit: usize,
-        /// From the last key to the first.
-        reverse: bool,
-    },
-    /// The number of keys in a range.
-    Count(KeyRange),
-}
 
 /// A result, which may be stale until a commit has validated its proof.
 #[derive(Debug)]
@@ -47,39 +29,22 @@ pub struct Proven {
 }
 
 impl Detached {
-    /// Reads plain keys if `entity` is empty, and else that entity's, as they are after `writes`.
-    pub fn read<'f>(
-        &'f self,
-        entity: &'f str,
-        selection: &'f Selection,
-        writes: &'f [Write],
-    ) -> BoxFuture<'f, Result<Proven, EntityError>> {
+    /// Makes one of the reads that [`Self::plan`] has returned. It may be repeated.
+    pub fn read<'f>(&'f self, read: &'f PlannedRead) -> BoxFuture<'f, Result<Proven, EntityError>> {
         Box::pin(async move {
-            let writes = Vec::from_iter(writes.iter().filter(|write| write.entity == entity));
-            writes.iter().try_for_each(|write| write.check())?;
-            if let Selection::Key(key) = selection {
-                check_key(key)?;
-            }
-            let read = match entity {
-                "" => self.read_plain(selection, &writes).await,
-                name => {
-                    let (entity, own) = self.entity(name).await?;
-                    self.read_entity(&entity, own, selection, &writes).await
-                }
+            let found = match &read.entity {
+                None => self.read_plain(read).await,
+                Some((entity, own)) => self.read_entity(entity, *own, read).await,
             };
-            let (page, proof) = read.map_err(|failure| self.deadline.client.write_failed(failure))?;
+            let (page, proof) = found.map_err(|failure| self.deadline.client.write_failed(failure))?;
             let proof = proof.to_bytes(&self.deadline.client);
             Ok(Proven { page, proof })
         })
     }
 
-    async fn read_plain(
-        &self,
-        selection: &Selection,
-        writes: &[&Write],
-    ) -> Result<(ScanResult, Proof), Failure> {
+    async fn read_plain(&self, read: &PlannedRead) -> Result<(ScanResult, Proof), Failure> {
         let attempt = self.ticket.attempt(&self.deadline, true);
-        let page = select(&attempt, None, selection, writes).await?;
+        let page = select(&attempt, None, read).await?;
         Ok((page, Proof::of(&attempt, &self.ticket, None, &[])))
     }
 
@@ -88,8 +53,7 @@ impl Detached {
         &self,
         entity: &Entity,
         own: u32,
-        selection: &Selection,
-        writes: &[&Write],
+        read: &PlannedRead,
     ) -> Result<(ScanResult, Proof), Failure> {
         let guess = entity.checked(entity.guess_from(own)).await;
         let mut attempt = self.ticket.attempt(&self.deadline, true);
@@ -101,7 +65,7 @@ impl Detached {
                 exists: found.is_present(),
             };
             let marker = attempt.stored(found.marker.key.clone());
-            let (marker, page) = join(marker, select(&attempt, Some(&found), selection, writes)).await;
+            let (marker, page) = join(marker, select(&attempt, Some(&found), read)).await;
             let has_marker = marker.inspect_err(|_| entity.remember(guess, None))?.is_some();
             if is_guess && !has_marker {
                 attempt = self.ticket.attempt(&self.deadline, true);
@@ -121,22 +85,24 @@ impl Detached {
 }
 
 async fn select(
-    attempt: &Arc<Attempt>,
+    attempt: &Attempt,
     entity: Option<&TxEntity>,
-    selection: &Selection,
-    writes: &[&Write],
+    read: &PlannedRead,
 ) -> Result<ScanResult, Failure> {
-    for write in writes {
-        if let Some(stored) = write.stored(entity) {
-            write.apply(attempt, entity, stored)?;
-        }
+    for write in read.met() {
+        consume_budget().await;
+        let act = net_effect(write);
+        attempt.write(match entity {
+            Some(entity) => stored_act(&entity.marker, act),
+            None => act,
+        });
     }
     let stored = |range: &KeyRange| match entity {
         Some(entity) => entity.marker.stored_range(&range.start, &range.end),
         None => range.clone(),
     };
     let mut page = ScanResult::default();
-    match selection {
+    match &read.selection {
         Selection::Key(key) => {
             let key = entity.map_or_else(|| key.clone(), |entity| entity.marker.stored(key));
             page.pairs.extend(attempt.get_unless_replaced(key).await?);
@@ -166,19 +132,27 @@ async fn select(
     Ok(page)
 }
 
+/// Later writes may have narrowed a deleted range.
+fn net_effect((keys, act): &(KeyRange, Act)) -> Act {
+    match act {
+        Act::DeleteRange(_) => Act::DeleteRange(DeleteRange {
+            start: keys.start.clone(),
+            end: keys.end.clone(),
+        }),
+        other => other.clone(),
+    }
+}
+
 async fn scan(
     attempt: &Attempt,
     range: KeyRange,
     limit: usize,
     reverse: bool,
 ) -> Result<ScanResult, Failure> {
-    let order = if reverse {
-        Order::Descending
-    } else {
-        Order::Ascending
-    };
     let mut page = ScanResult {
-        pairs: attempt.scan(range.clone(), order, limit, PAGE_BYTES).await?,
+        pairs: attempt
+            .scan_unless_replaced(range.clone(), order_of(reverse), limit, PAGE_BYTES)
+            .await?,
         reverse,
         ..ScanResult::default()
     };
