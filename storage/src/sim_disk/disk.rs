@@ -46,6 +46,10 @@ pub struct SimDiskStats {
     pub bytes_written: u64,
     /// Bytes named to [`BlockFile::uncache`], as often as they were.
     pub bytes_uncached: u64,
+    /// Reads that failed because of [`SimDisk::fail_reads`].
+    pub reads_failed: u64,
+    /// Syncs that failed, and writes that found no space.
+    pub writes_failed: u64,
 }
 
 impl SimDisk {
@@ -108,12 +112,19 @@ impl SimDisk {
         self.lock().syncs_until_error = Some(nth);
     }
 
+    /// Makes the next `count` calls of [`BlockFile::read`] fail with EIO, in files whose paths begin with
+    /// `prefix`. It outlasts a crash.
+    pub fn fail_reads(&self, prefix: &str, count: u64) {
+        self.lock().failing_reads = (prefix.to_owned(), count);
+    }
+
     /// Lifts every fault that is armed or in force; what was written stays as it is.
     pub fn mend(&self) {
         let mut state = self.lock();
         state.operations_left = None;
         state.bytes_left = None;
         state.syncs_until_error = None;
+        state.failing_reads = Default::default();
         state.sync_mode = SyncMode::Honest;
     }
 
@@ -303,6 +314,7 @@ impl BlockFile for SimFile {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let mut state = self.alive()?;
+        state.check_read(self.file)?;
         let current = &state.images.entry(self.file).or_default().current;
         let start = usize_of(offset);
         let bytes = current

@@ -10,8 +10,8 @@
 //! writes are marked clean, so some never reach the disk although readers still see them, and a
 //! second sync reports success for data that is gone.
 //!
-//! Left out: failing reads, and durability of names apart from content (the disk's operations on
-//! names are atomic and durable by contract).
+//! Left out: failing reads of whole files, by which observers search a disk, and durability of names
+//! apart from content (the disk's operations on names are atomic and durable by contract).
 
 mod disk;
 mod image;

@@ -23,6 +23,8 @@ pub(super) struct SimState {
     pub(super) operations_left: Option<u64>,
     pub(super) bytes_left: Option<u64>,
     pub(super) syncs_until_error: Option<u64>,
+    /// The beginning of the paths whose reads fail, and how many more do.
+    pub(super) failing_reads: (String, u64),
     pub(super) sync_mode: SyncMode,
     pub(super) stats: SimDiskStats,
 }
@@ -41,6 +43,7 @@ impl SimState {
             operations_left: None,
             bytes_left: None,
             syncs_until_error: None,
+            failing_reads: Default::default(),
             sync_mode: SyncMode::Honest,
             stats: SimDiskStats::default(),
         }
@@ -98,6 +101,7 @@ impl SimState {
         };
         let fitting = (*left).min(bytes as u64);
         *left -= fitting;
+        self.stats.writes_failed += u64::from(fitting < bytes as u64);
         usize_of(fitting)
     }
 
@@ -112,7 +116,21 @@ impl SimState {
             return Ok(());
         }
         self.syncs_until_error = None;
-        Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()))
+        self.stats.writes_failed += 1;
+        Err(rustix::io::Errno::IO.into())
+    }
+
+    /// Err is the EIO armed for a read of this file.
+    pub(super) fn check_read(&mut self, file: u64) -> io::Result<()> {
+        let (prefix, left) = &mut self.failing_reads;
+        let is_hit =
+            |(path, id): (&PathBuf, &u64)| *id == file && path.to_string_lossy().starts_with(&**prefix);
+        if *left == 0 || !self.files.iter().any(is_hit) {
+            return Ok(());
+        }
+        *left -= 1;
+        self.stats.reads_failed += 1;
+        Err(rustix::io::Errno::IO.into())
     }
 
     pub(super) fn sync(&mut self, file: u64) -> io::Result<()> {
