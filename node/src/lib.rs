@@ -33,6 +33,7 @@ mod monitor;
 pub mod node;
 mod patient_disk;
 pub mod process;
+mod replica_disk;
 pub mod replicas;
 pub mod security;
 pub mod serve;

@@ -1,8 +1,11 @@
-//! A disk that waits for space instead of failing.
+//! A disk that waits for space instead of failing, and repeats a failed read.
 //!
 //! NOSPACE stops clients from filling the volume, but another program can. A write that failed for lack of space
 //! is safe to repeat, so the WAL and checkpoints wait until there is room or the host is asked to stop. A failed
 //! sync is never repeated. Optional copies fail at once, since waiting would hold on to their space.
+//!
+//! Network volumes fail a read now and then. One that is passed on costs a replica's restart, or the host if
+//! it was of the WAL.
 
 use std::io;
 use std::ops::Range;
@@ -13,7 +16,11 @@ use std::time::Duration;
 use storage::disk::{BlockFile, Disk, OpenMode, was_refused_for_space};
 use tokio_util::sync::CancellationToken;
 
+use crate::replica_disk::is_device_error;
+
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Before each repetition of a read. They are short, since the reader may hold a shard's lock.
+const READ_PAUSES: [Duration; 2] = [Duration::ZERO, Duration::from_millis(50)];
 /// Extensions of files whose writers recover from a failure.
 const OPTIONAL: [&str; 4] = ["import", "rewrite", "stage", "survivor"];
 
@@ -59,6 +66,19 @@ impl PatientDisk {
     }
 }
 
+fn read_patiently<T>(path: &Path, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    for pause in READ_PAUSES {
+        match attempt() {
+            Err(error) if is_device_error(&error) => {
+                tracing::warn!(path = %path.display(), %error, "a read failed: trying again");
+                std::thread::sleep(pause);
+            }
+            done => return done,
+        }
+    }
+    attempt()
+}
+
 impl Disk for PatientDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn BlockFile>> {
         Ok(Box::new(PatientFile {
@@ -73,7 +93,7 @@ impl Disk for PatientDisk {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.disk.read(path)
+        read_patiently(path, || self.disk.read(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -146,7 +166,7 @@ impl BlockFile for PatientFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read(offset, out)
+        read_patiently(&self.path, || self.file.read(offset, out))
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -176,8 +196,26 @@ mod tests {
     use std::io::ErrorKind::{Other, StorageFull};
 
     use storage::disk::RealDisk;
+    use storage::sim_disk::SimDisk;
 
     use super::*;
+
+    #[test]
+    fn a_read_is_tried_three_times() {
+        let simulated = SimDisk::new(1);
+        let disk = PatientDisk {
+            disk: Arc::new(simulated.clone()),
+            directories: Arc::default(),
+            shutdown: CancellationToken::new(),
+        };
+        let file = disk.open(Path::new("/f"), OpenMode::CreateNew).unwrap();
+        file.write(0, b"x").unwrap();
+        let survives = |failures| {
+            simulated.fail_reads("/f", failures);
+            file.read(0, &mut [0]).is_ok()
+        };
+        assert_eq!([2, 3].map(survives), [true, false]);
+    }
 
     #[test]
     fn only_essential_files_wait_and_only_for_space() {

@@ -11,6 +11,7 @@ use storage::shard::{Absorb, ShardStore};
 use tokio::sync::{Notify, futures::Notified};
 use tokio::time::Instant;
 
+use crate::replica_disk::ReplicaDisk;
 use crate::sync;
 
 /// A replica that waits for the one that it is to absorb raises an alarm after this time.
@@ -27,6 +28,8 @@ pub(crate) struct Neighbours {
 #[derive(Default)]
 struct Inner {
     stores: Mutex<BTreeMap<ShardId, ShardStore>>,
+    /// The disk of each store. Changed under the lock of `stores`.
+    disks: Mutex<BTreeMap<ShardId, ReplicaDisk>>,
     /// One has come frozen, was frozen, or was written down so.
     changed: Notify,
     /// Replicas that have waited too long for the one they absorb: which that is, and since when.
@@ -61,16 +64,28 @@ impl Neighbours {
         waiting.get(&shard).map(|(source, _)| *source)
     }
 
-    pub(crate) fn come(&self, shard: ShardId, store: &ShardStore) {
-        self.stores().insert(shard, store.clone());
+    pub(crate) fn come(&self, shard: ShardId, store: &ShardStore, disk: &ReplicaDisk) {
+        let mut stores = self.stores();
+        stores.insert(shard, store.clone());
+        sync::lock(&self.inner.disks).insert(shard, disk.clone());
+        drop(stores);
         if store.is_frozen() {
             self.frozen();
         }
     }
 
     pub(crate) fn go(&self, shard: ShardId) {
-        self.stores().remove(&shard);
+        let mut stores = self.stores();
+        stores.remove(&shard);
+        sync::lock(&self.inner.disks).remove(&shard);
+        drop(stores);
         sync::lock(&self.inner.waiting).remove(&shard);
+    }
+
+    fn get(&self, shard: ShardId) -> Option<(ShardStore, ReplicaDisk)> {
+        let stores = self.stores();
+        let disk = sync::lock(&self.inner.disks).get(&shard).cloned();
+        stores.get(&shard).cloned().zip(disk)
     }
 
     pub(crate) fn changed(&self) -> Notified<'_> {
@@ -84,16 +99,16 @@ impl Neighbours {
 
     /// The replica to absorb, once it is here and frozen, durably: after a crash nobody may be left who could tell it
     /// again that it is.
-    async fn frozen_one(&self, by: ShardId, absorb: &Absorb) -> ShardStore {
+    async fn frozen_one(&self, by: ShardId, absorb: &Absorb) -> (ShardStore, ReplicaDisk) {
         let (source, began) = (ShardId(absorb.shard), Instant::now());
         let _wait = Wait(&self.inner, by);
         loop {
             let mut changed = std::pin::pin!(self.inner.changed.notified());
             // Begun before the look: what happens in between is not missed.
             changed.as_mut().enable();
-            let there = self.stores().get(&source).cloned();
-            if let Some(store) = there.filter(|store| store.is_durably_frozen_at(absorb.shard_gen)) {
-                return store;
+            let there = self.get(source);
+            if let Some(frozen) = there.filter(|(store, _)| store.is_durably_frozen_at(absorb.shard_gen)) {
+                return frozen;
             }
             if tokio::time::timeout_at(began + COMPLAINT_PERIOD, changed.as_mut())
                 .await
@@ -114,8 +129,14 @@ impl Neighbours {
     pub(crate) fn preparation(&self, store: &ShardStore, env: &Env, absorb: Absorb) -> Preparation {
         let (neighbours, store, env) = (self.clone(), store.clone(), env.clone());
         Box::pin(async move {
-            let other = neighbours.frozen_one(ShardId(store.shard_id()), &absorb).await;
+            let shard = ShardId(store.shard_id());
+            let (other, other_disk) = neighbours.frozen_one(shard, &absorb).await;
             let prepared = env.blocking(move || store.prepare_absorb(&absorb, &other)).await;
+            if prepared.is_err()
+                && let Some((_, disk)) = neighbours.get(shard)
+            {
+                disk.share_failure_of(&other_disk);
+            }
             prepared.map_err(|e| MachineFault::Storage(e.to_string()))
         })
     }

@@ -1,8 +1,9 @@
 //! Replicas whose file or WAL records are damaged. The host runs without them, and the controller replaces them.
 //!
 //! Setting a replica aside changes nothing on disk, so an offline backup still reads what is left of it. Only once its
-//! group has removed it does the file get the suffix `.damaged`. An I/O error is not damage: it stops the host, because
-//! its other replicas share that disk.
+//! group has removed it does the file get the suffix `.damaged`. A replica that has failed a read is set
+//! aside [until it can be read](super::unreadable). A failed write stops the host, because its other replicas
+//! share that disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +29,15 @@ pub(crate) struct Damaged {
     /// Names the file and the cause.
     pub(crate) detail: String,
     pub(crate) since_ms: u64,
+    until: Until,
+}
+
+/// How long a replica stays set aside.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Until {
+    Replaced,
+    /// Or until it is replaced, if that comes first.
+    Readable,
 }
 
 impl ReplicaError {
@@ -36,6 +46,7 @@ impl ReplicaError {
         matches!(
             self,
             Self::DamagedLog
+                | Self::Unreadable(_)
                 | Self::Open(Corrupt(_) | WrongCluster { .. } | WrongReplica { .. })
                 | Self::Placement(OpenPlacementError::Corrupt { .. })
         )
@@ -76,6 +87,10 @@ impl Replicas {
         sync::lock(&self.shared.damaged).contains_key(&replica)
     }
 
+    pub(super) fn set_aside_until(&self, replica: ReplicaId) -> Option<Until> {
+        sync::lock(&self.shared.damaged).get(&replica).map(|it| it.until)
+    }
+
     /// Goes on without a replica that does not open, if `error` concerns it alone.
     pub(super) fn tolerate_damage(
         &self,
@@ -93,33 +108,59 @@ impl Replicas {
         if is_only_placement || !error.is_damage() || storage::seeded_bug::is_on("B94") {
             return Err(error);
         }
-        self.set_aside(shard, replica, &error.to_string());
+        match error {
+            ReplicaError::Unreadable(failure) => {
+                self.set_aside_until_readable(shard, replica, &failure.to_string());
+                let this = self.clone();
+                self.host
+                    .spawn(async move { this.keep_reopening(shard, replica, None).await });
+            }
+            error => self.set_aside(shard, replica, &error.to_string(), Until::Replaced),
+        }
         Ok(())
     }
 
-    /// Stops a running replica whose file has failed a checksum. Returns whether it has.
-    pub(crate) async fn stop_if_corrupt(&self, shard: ShardId) -> bool {
-        let Some(local) = self.host.shard(shard) else {
+    /// Stops a running replica whose file has failed a read or a checksum. Returns whether it has.
+    pub(crate) async fn stop_if_damaged(&self, shard: ShardId) -> bool {
+        if shard.is_placement() {
             return false;
+        }
+        if self.host.shard(shard).is_none() {
+            // Another task may be starting or stopping it.
+            drop(self.shared.changing.lock().await);
+        }
+        let Some(local) = self.host.shard(shard) else {
+            return sync::lock(&self.shared.damaged)
+                .values()
+                .any(|it| it.shard == shard);
         };
+        // First, since redb may report as corrupt what it could not read.
+        if local.disk.failure().is_some() {
+            self.stop_if_unreadable(shard).await;
+            return true;
+        }
         let Some(cause) = local.store.corruption() else {
             return false;
         };
         let _changing = self.shared.changing.lock().await;
         if self.close_replica(shard, local.group.replica()).await {
-            self.set_aside(shard, local.group.replica(), cause);
+            self.set_aside(shard, local.group.replica(), cause, Until::Replaced);
         }
         true
     }
 
-    /// A failed read or snapshot leaves a replica running. It is stopped only where the others can serve without it,
-    /// and otherwise goes on serving its intact rows.
+    /// Corruption that a read or a snapshot finds leaves a replica running. It is stopped only where the
+    /// others can serve without it, and otherwise goes on serving its intact rows. A replica whose disk has
+    /// failed a read always stops.
     pub(crate) async fn watch_for_corruption(self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
+            for local in self.host.shards_where(|local| local.disk.failure().is_some()) {
+                self.stop_if_unreadable(local.group.id()).await;
+            }
             for local in self.host.shards_where(|local| local.store.corruption().is_some()) {
                 if self.is_dispensable(&local.group.status()) {
-                    self.stop_if_corrupt(local.group.id()).await;
+                    self.stop_if_damaged(local.group.id()).await;
                 }
             }
             for shard in self.host.neighbours().stuck().into_keys() {
@@ -140,10 +181,15 @@ impl Replicas {
             return;
         };
         let replica = local.group.replica();
-        let may_stop = self.has_lost(source) && self.has_quorum_without(&local.group.status());
-        if may_stop && self.close_replica(shard, replica).await {
-            let cause = format!("it must merge with {source}, whose replica here is damaged or missing");
-            self.set_aside(shard, replica, &cause);
+        if !self.has_lost(source) || !self.has_quorum_without(&local.group.status()) {
+            return;
+        }
+        let cause = format!("it must merge with {source}, whose replica here is damaged or missing");
+        let is_unreadable = |it: &Damaged| it.shard == source && it.until == Until::Readable;
+        if self.damaged_replicas().values().any(is_unreadable) {
+            self.stop_until_readable(&local, &cause, Some(source)).await;
+        } else if self.close_replica(shard, replica).await {
+            self.set_aside(shard, replica, &cause, Until::Replaced);
         }
     }
 
@@ -180,7 +226,7 @@ impl Replicas {
         matches!(&status.voters[..], [voters] if voters.len() >= VOTERS_TO_REPLACE_MIN && voters.iter().all(runs))
     }
 
-    fn set_aside(&self, shard: ShardId, replica: ReplicaId, cause: &str) {
+    pub(super) fn set_aside(&self, shard: ShardId, replica: ReplicaId, cause: &str, until: Until) {
         let detail = format!(
             "{} is set aside: {cause}",
             self.host.replica_file(shard, replica).display()
@@ -193,6 +239,7 @@ impl Replicas {
                 shard,
                 detail,
                 since_ms,
+                until,
             },
         );
     }

@@ -176,13 +176,13 @@ impl Task {
         is_wanted.then_some(()).ok_or(IntakeError::Abandoned)
     }
 
-    /// Checkpoints a replica that has this much to save. As with any checkpoint, a failure stops the host.
+    /// Checkpoints a replica that has this much to save. A failure stops the host, unless a read has failed.
     async fn save(&self, local: &LocalShard, bytes_min: u64, urgency: Urgency) -> Result<(), MachineFault> {
         if local.group.dirty_bytes() < bytes_min {
             return Ok(());
         }
         local.group.checkpoint(urgency).await.inspect_err(|fault| {
-            if !fault.is_harmless() {
+            if !fault.is_harmless() && local.disk.failure().is_none() {
                 self.host.fail(HostFailure::Replica {
                     shard: local.group.id(),
                     reason: fault.to_string(),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use placement::{KeyRange, ReplicaId, ShardId};
 use raft::{Group, Machine, MachineFault, OpenGroupError, StartGroup, Urgency};
+use storage::disk::Disk;
 use storage::engine::Draft;
 use storage::log::LogGroup;
 use storage::shard::{
@@ -22,6 +23,7 @@ use super::Replicas;
 use crate::host::{FolderError, Host, LocalPlacement, LocalShard, ShardAccount, open_files_max};
 use crate::machine::feed::Feed;
 use crate::machine::{HostParts, KvMachine, OpenPlacementError, PlacementMachine};
+use crate::replica_disk::{ReadFailure, ReplicaDisk};
 use crate::sync;
 
 /// Why a replica cannot be had here.
@@ -36,9 +38,15 @@ pub enum ReplicaError {
     /// What it holds may still be needed by the replica that absorbs it.
     #[error("replica {0} may still need what it is to absorb, or is not here")]
     InUse(ReplicaId),
-    /// It was absorbed, and nothing else has its rows.
-    #[error("replica {0} is the only copy of its keys, since the replica that absorbed it is lost")]
+    /// It was absorbed, and nothing else is known to have its rows.
+    #[error("replica {0} is the only copy of its keys: no replica that has absorbed them answers")]
     OnlyCopy(ReplicaId),
+    /// Another replica of its shard runs here.
+    #[error("another replica has taken the place of replica {0}")]
+    Superseded(ReplicaId),
+    /// The disk has failed a read of its file.
+    #[error(transparent)]
+    Unreadable(ReadFailure),
     /// It was taken out of its group for good.
     #[error("replica {0} was fenced on this host")]
     Fenced(ReplicaId),
@@ -102,6 +110,12 @@ pub(crate) struct Beginning {
     pub(crate) limits: BTreeMap<String, u64>,
 }
 
+/// A replica's store, and the disk that it was opened on.
+pub(super) struct OpenFile {
+    pub(super) store: ShardStore,
+    disk: ReplicaDisk,
+}
+
 impl Replicas {
     /// Makes a replica, or finds it made already.
     pub(crate) async fn create_replica(
@@ -145,7 +159,7 @@ impl Replicas {
             r#gen: generation,
             ..self.shard_identity(shard, replica)?
         };
-        let (disk, path) = (self.host.disk(), self.host.replica_file(shard, replica));
+        let path = self.host.replica_file(shard, replica);
         let limits = self.host.shard_limits().with(&limits)?;
         let (pair, request) = (
             limits.key_bytes_max + limits.value_bytes_max,
@@ -158,16 +172,12 @@ impl Replicas {
             limits,
             ..self.shard_options()
         };
-        let made = self
-            .host
-            .env()
-            .blocking(move || ShardStore::create(disk, &path, identity, options))
-            .await;
-        match made {
-            Ok(store) => self.start_shard(shard, replica, store).await,
+        let made = self.open_with(move |disk| Ok(ShardStore::create(disk, &path, identity, options)?));
+        match made.await {
+            Ok((store, disk)) => self.start_shard(shard, replica, OpenFile { store, disk }).await,
             // Made before a crash, and not in use: go on with it.
-            Err(CreateShardError::Exists) => self.open_shard(shard, replica).await,
-            Err(e) => Err(e.into()),
+            Err(ReplicaError::Create(CreateShardError::Exists)) => self.open_shard(shard, replica).await,
+            Err(e) => Err(e),
         }
     }
 
@@ -262,11 +272,8 @@ impl Replicas {
             path: path.clone(),
             source,
         })?;
-        let machine = self
-            .host
-            .env()
-            .blocking(move || PlacementMachine::open(disk, &path))
-            .await?;
+        let opening = self.open_with(move |disk| Ok(PlacementMachine::open(disk, &path)?));
+        let (machine, _) = opening.await?;
         let group = self
             .start_group(ShardId::PLACEMENT, replica, Arc::new(machine.clone()))
             .await?;
@@ -294,23 +301,38 @@ impl Replicas {
     }
 
     pub(super) async fn open_shard(&self, shard: ShardId, replica: ReplicaId) -> Result<(), ReplicaError> {
-        let store = self.open_store(shard, replica).await?;
-        self.start_shard(shard, replica, store).await
+        let file = self.open_store(shard, replica).await?;
+        self.start_shard(shard, replica, file).await
+    }
+
+    /// Opens a replica's state on a disk of its own, in a blocking job.
+    async fn open_with<T: Send + 'static>(
+        &self,
+        open: impl FnOnce(Arc<dyn Disk>) -> Result<T, ReplicaError> + Send + 'static,
+    ) -> Result<(T, ReplicaDisk), ReplicaError> {
+        let disk = ReplicaDisk::new(self.host.disk());
+        let given = Arc::new(disk.clone());
+        let opened = self.host.blocking(move || open(given)).await;
+        // A file that is cut short is damaged, and waiting does not help.
+        match (opened, disk.failure().filter(|failure| !failure.is_truncated)) {
+            (Err(_), Some(failure)) => Err(ReplicaError::Unreadable(failure.clone())),
+            (opened, _) => Ok((opened?, disk.clone())),
+        }
     }
 
     pub(super) async fn open_store(
         &self,
         shard: ShardId,
         replica: ReplicaId,
-    ) -> Result<ShardStore, ReplicaError> {
+    ) -> Result<OpenFile, ReplicaError> {
         let identity = self.shard_identity(shard, replica)?;
-        let (disk, path) = (self.host.disk(), self.host.replica_file(shard, replica));
-        let options = self.shard_options();
-        let open = move || {
+        let (path, options) = (self.host.replica_file(shard, replica), self.shard_options());
+        let opening = self.open_with(move |disk| {
             storage::failpoint!(options.failpoints, "replica.open.begin").map_err(OpenShardError::Io)?;
-            ShardStore::open(disk, &path, &identity, options)
-        };
-        Ok(self.host.blocking(open).await?)
+            Ok(ShardStore::open(disk, &path, &identity, options)?)
+        });
+        let (store, disk) = opening.await?;
+        Ok(OpenFile { store, disk })
     }
 
     /// Opens a replica that was just made by a split, from what the old replica handed over.
@@ -321,24 +343,27 @@ impl Replicas {
         heir: Arc<Heir>,
     ) -> Result<(), ReplicaError> {
         let identity = self.shard_identity(shard, replica)?;
-        let (disk, path) = (self.host.disk(), self.host.replica_file(shard, replica));
-        let options = self.shard_options();
-        let opening = move || ShardStore::open_heir(disk, &path, &identity, options, &heir);
-        let store = self.host.env().blocking(opening).await?;
-        self.start_shard(shard, replica, store).await
+        let (path, options) = (self.host.replica_file(shard, replica), self.shard_options());
+        let opening =
+            self.open_with(move |disk| Ok(ShardStore::open_heir(disk, &path, &identity, options, &heir)?));
+        match opening.await {
+            Ok((store, disk)) => self.start_shard(shard, replica, OpenFile { store, disk }).await,
+            Err(error @ ReplicaError::Unreadable(_)) => self.tolerate_damage(shard, replica, error),
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) async fn start_shard(
         &self,
         shard: ShardId,
         replica: ReplicaId,
-        store: ShardStore,
+        OpenFile { store, disk }: OpenFile,
     ) -> Result<(), ReplicaError> {
         let feed = Feed::new(store.revision());
-        self.host.neighbours().come(shard, &store);
+        self.host.neighbours().come(shard, &store, &disk);
         let machine = Arc::new(self.machine(&store, feed.clone()));
         let group = self.start_group(shard, replica, machine).await?;
-        let local = LocalShard::new(group, store.clone(), feed);
+        let local = LocalShard::new(group, store.clone(), disk, feed);
         self.host.locked_shards_mut().insert(shard, local);
         // Its file may hold unfinished transactions.
         self.host.transactions().signal(shard);
@@ -423,7 +448,6 @@ pub(crate) fn check_descriptors(host: &Host) -> Result<(), ReplicaError> {
 
 #[cfg(test)]
 mod tests {
-    use storage::disk::Disk;
     use storage::failpoint::{Action, Failpoints, Firing};
     use storage::sim_disk::SimDisk;
 

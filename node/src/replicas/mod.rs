@@ -16,6 +16,7 @@ mod retire;
 mod seeded_bug;
 mod successors;
 mod tombstones;
+mod unreadable;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,6 +24,7 @@ use std::sync::{Arc, Mutex};
 use placement::{ReplicaId, Roster};
 
 use crate::host::{FolderError, Host, Orders};
+pub use crate::replica_disk::ReadFailure;
 pub use local::ReplicaError;
 pub(crate) use local::{Beginning, check_descriptors};
 pub(crate) use merges::Absorber;
@@ -38,6 +40,7 @@ pub struct Replicas {
 struct Shared {
     orders: Mutex<Orders>,
     damaged: Mutex<BTreeMap<ReplicaId, damage::Damaged>>,
+    pauses: Mutex<unreadable::Pauses>,
     intakes: Arc<intakes::Intakes>,
     /// The roster from before the replicas were opened.
     roster_at_start: Mutex<Roster>,
@@ -53,6 +56,7 @@ impl Replicas {
         let shared = Arc::new(Shared {
             orders: Mutex::new(orders),
             damaged: Mutex::default(),
+            pauses: Mutex::default(),
             intakes: Arc::default(),
             roster_at_start: Mutex::default(),
             changing: tokio::sync::Mutex::default(),

@@ -93,13 +93,13 @@ impl Opening<'_> {
     }
 
     async fn open_if_current(&self, shard: ShardId, replica: ReplicaId) -> Result<(), ReplicaError> {
-        let store = self.owner.open_store(shard, replica).await?;
-        self.owner.check_covers_log(replica, &store)?;
+        let file = self.owner.open_store(shard, replica).await?;
+        self.owner.check_covers_log(replica, &file.store)?;
         let host = &self.owner.host;
         host.quorums().note_restart(shard, host.uptime());
-        match self.owner.retire_unstarted(&self.roster, replica, &store)? {
+        match self.owner.retire_unstarted(&self.roster, replica, &file.store)? {
             true => Ok(()),
-            false => self.owner.start_shard(shard, replica, store).await,
+            false => self.owner.start_shard(shard, replica, file).await,
         }
     }
 }

@@ -260,7 +260,7 @@ impl Replicas {
         let writing = move || {
             let mut made = Vec::new();
             for heir in store.heirs() {
-                made.extend(this.settle_heir(&heir, &identity)?);
+                made.extend(this.settle_heir(&*this.host.disk(), &heir, &identity)?);
                 // It is opened from its file, later.
                 heir.renounce();
             }

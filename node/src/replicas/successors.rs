@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use placement::{Predecessor, ReplicaId, ShardId};
 use raft::Group;
+use storage::disk::Disk;
 use storage::shard::{CreateShardError, Heir, ShardIdentity};
 
+use super::damage::Until;
 use super::{Beginning, ReplicaError, Replicas};
 use crate::host::{HostFailure, LocalShard};
 
@@ -30,13 +32,17 @@ impl Replicas {
                     let (shard, replica) = (ShardId(heir.shard_id), ReplicaId(heir.replica_id));
                     if let Err(e) = self.make_successor(&local, heir).await {
                         tracing::error!(%shard, %replica, error = %e, "a new shard's replica was not made");
+                        // The parent is set aside, and applies the split again when it is reopened.
+                        if local.disk.failure().is_some() {
+                            break;
+                        }
                         // The new replica then begins empty, so other hosts must have its rows.
                         if let ReplicaError::Create(error) = &e
                             && let Some(cause) = error.corruption()
                             && self.has_quorum_without(&local.group.status())
                         {
                             local.store.note_corruption(cause);
-                            self.stop_if_corrupt(local.group.id()).await;
+                            self.stop_if_damaged(local.group.id()).await;
                             break;
                         }
                         return self.host.fail(HostFailure::Replica {
@@ -60,8 +66,8 @@ impl Replicas {
         let identity = self.shard_identity(parent.group.id(), parent.group.replica())?;
         let this = self.clone();
         let settling = {
-            let heir = heir.clone();
-            move || this.settle_heir(&heir, &identity)
+            let (heir, disk) = (heir.clone(), parent.disk.clone());
+            move || this.settle_heir(&disk, &heir, &identity)
         };
         let settled = self.host.blocking(settling).await?;
         let Some((shard, replica)) = settled else {
@@ -84,6 +90,7 @@ impl Replicas {
     /// again, and perhaps destroyed since: then there is nothing to be opened. Blocks.
     pub(super) fn settle_heir(
         &self,
+        disk: &dyn Disk,
         heir: &Heir,
         identity: &ShardIdentity,
     ) -> Result<Option<(ShardId, ReplicaId)>, ReplicaError> {
@@ -91,7 +98,7 @@ impl Replicas {
         let written = match self.has_tombstone(replica) {
             true => Err(CreateShardError::Exists),
             false => heir.write(
-                &*self.host.disk(),
+                disk,
                 &self.host.replica_file(shard, replica),
                 identity,
                 self.shard_options().cache_bytes,
@@ -119,7 +126,8 @@ impl Replicas {
             Some(old) if old.group.replica() == of.replica => {
                 old.store.generation() >= of.generation && old.store.heirs().is_empty()
             }
-            _ => self.has_tombstone(of.replica) || self.is_set_aside(of.replica),
+            // One that is reopened would find the empty replica, and drop the rows that it holds for it.
+            _ => self.has_tombstone(of.replica) || self.set_aside_until(of.replica) == Some(Until::Replaced),
         };
         match cannot_come {
             true => self.create_replica(shard, replica, beginning).await,

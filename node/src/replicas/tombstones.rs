@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use placement::{Command, Era, Tombstone};
 
-use super::Replicas;
+use super::{ReplicaError, Replicas};
 use crate::host::LocalShard;
 
 /// Pause before it is asked again whether a frozen replica is still needed.
@@ -18,26 +18,33 @@ impl Replicas {
     /// Destroys the replicas, and says so to the placement group. Frozen ones go later, beside the caller.
     pub(crate) async fn pay_tombstones(&self, owed: Vec<Tombstone>) {
         for tombstone in owed {
-            // Only an open replica shows whether it is frozen.
-            self.wait_until_opened().await;
-            match self.frozen(&tombstone) {
-                Some(_) => self.host.spawn(self.clone().pay_once_absorbed(tombstone)),
-                None => self.pay(tombstone).await,
+            match self.may_be_frozen(&tombstone).await {
+                true => self.host.spawn(self.clone().pay_once_absorbed(tombstone)),
+                false => self.pay(tombstone).await,
             }
         }
     }
 
     async fn pay_once_absorbed(self, tombstone: Tombstone) {
         let mut logged = None;
-        while let Some(source) = self.frozen(&tombstone)
-            && let Err(error) = self.outlive_merged(&source).await
-        {
+        while self.may_be_frozen(&tombstone).await {
+            let outlived = match self.frozen(&tombstone) {
+                Some(source) => self.outlive_merged(&source).await,
+                None => Err(ReplicaError::InUse(tombstone.replica)),
+            };
+            let Err(error) = outlived else { break };
             if logged.replace(discriminant(&error)) != Some(discriminant(&error)) {
                 tracing::info!(shard = %tombstone.shard, %error, "an absorbed replica is kept for now");
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         self.pay(tombstone).await;
+    }
+
+    /// Only an open replica shows whether it is, so this waits for those that are being opened.
+    async fn may_be_frozen(&self, tombstone: &Tombstone) -> bool {
+        let _changing = self.lock_changes().await;
+        self.frozen(tombstone).is_some() || self.may_return(tombstone.replica)
     }
 
     /// The replica, if it is here and frozen.

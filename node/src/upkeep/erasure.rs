@@ -144,13 +144,20 @@ impl Eraser {
     }
 
     async fn erase_all(&self) -> Result<(), EraseError> {
-        let erased = self.erase_until_settled().await;
+        let all_open = self.check_none_to_reopen().await;
+        let erased = self.erase_until_settled().await.and(all_open);
         let outcome = erased.and(self.delete_leftovers().await);
         match &outcome {
             Ok(()) => tracing::info!("erased the data that is past its retention"),
             Err(error) => tracing::warn!(%error, "data that is past its retention may remain"),
         }
         outcome
+    }
+
+    /// To be called right before the replicas are listed. One that is reopened later would pass for cleaned.
+    async fn check_none_to_reopen(&self) -> Result<(), EraseError> {
+        let file = self.replicas.file_to_reopen().await;
+        file.map_or(Ok(()), |file| Err(EraseError::Closed(file.display().to_string())))
     }
 
     async fn erase_until_settled(&self) -> Result<(), EraseError> {

@@ -18,7 +18,7 @@ pub(crate) async fn keep_frozen(host: Host, replicas: Replicas) {
             match local.group.checkpoint(Urgency::Awaited).await {
                 Ok(()) => neighbours.frozen(),
                 Err(e) if e.is_harmless() => {}
-                Err(_) if replicas.stop_if_corrupt(local.group.id()).await => {}
+                Err(_) if replicas.stop_if_damaged(local.group.id()).await => {}
                 Err(e) => {
                     return host.fail(HostFailure::Replica {
                         shard: local.group.id(),

@@ -56,8 +56,8 @@ async fn sweep_ahead(store: &ShardStore) {
     }
 }
 
-/// Checkpoints the replicas that are [due](checkpoints::due), one at a time. A replica whose disk failed
-/// stops the host: its log could never be purged again, and no new replica be made from it.
+/// Checkpoints the replicas that are [due](checkpoints::due), one at a time. A replica whose disk failed a
+/// write stops the host: its log could never be purged again, and no new replica be made from it.
 pub(crate) async fn keep_checkpoints(host: Host, replicas: Replicas) {
     // Measured by the runtime's clock: after a jump back of the wall clock nothing would be due for as long.
     let mut dirty: BTreeMap<ShardId, (Instant, u64)> = BTreeMap::new();
@@ -141,7 +141,7 @@ async fn checkpoint(host: &Host, shard: ShardId, late: Duration) -> Result<(), M
 
 /// Returns only if the host can go on without the replica.
 async fn replica_failed(host: &Host, replicas: &Replicas, shard: ShardId, reason: String) {
-    if !replicas.stop_if_corrupt(shard).await {
+    if !replicas.stop_if_damaged(shard).await {
         host.fail(HostFailure::Replica { shard, reason });
         std::future::pending().await
     }
@@ -227,7 +227,8 @@ async fn empty_cache(host: &Host, replicas: &Replicas, local: &LocalShard) {
 
 /// Reports a file that takes no more writes. An idle shard has no next checkpoint that would.
 pub(super) async fn file_failed(host: &Host, replicas: &Replicas, local: &LocalShard, reason: String) {
-    if !replicas.has_tombstone(local.group.replica()) {
+    // After a failed read the replica is set aside anyway, and may have been reopened since.
+    if !replicas.has_tombstone(local.group.replica()) && local.disk.failure().is_none() {
         replica_failed(host, replicas, local.group.id(), reason).await;
     }
 }

@@ -279,6 +279,8 @@ impl Scrubber {
                         keys: scrubbed.keys,
                     },
                     Err(ScrubError::Overtaken(why)) => Finding::Unknown(format!("overtaken: {why}")),
+                    // That says nothing about its rows, and has an alarm that ends when it is reopened.
+                    Err(error) if local.disk.failure().is_some() => Finding::Unknown(error.to_string()),
                     Err(damage) => Finding::Damaged(damage.to_string()),
                 };
                 self.scrubs.note_here(replica, id, finding);

@@ -7,6 +7,7 @@
 //! What must hold:
 //! - a commit that returned an error has an unknown outcome, and the engine takes no further write
 //!   ([`WriteEngineError::UnknownOutcome`]): its owner stops and opens the file anew;
+//! - after a read that the disk failed, redb refuses every use of the file: its owner opens it anew;
 //! - redb may panic on a page that was altered at rest. That is input from disk, so the panic is
 //!   caught here and becomes `Corrupt`; the value that was being read is never returned.
 //!

@@ -8,6 +8,7 @@ use storage::shard::ShardStore;
 use super::leases::LeaseClock;
 use crate::host::Host;
 use crate::machine::feed::Feed;
+use crate::replica_disk::ReplicaDisk;
 
 /// A shard's replica on this host.
 #[derive(Clone)]
@@ -16,6 +17,8 @@ pub struct LocalShard {
     pub group: Group,
     /// Its state.
     pub store: ShardStore,
+    /// What the store reads and writes through.
+    pub(crate) disk: ReplicaDisk,
     /// The service layer's request queues, which end with the replica.
     pub(crate) queues: Arc<std::sync::OnceLock<Box<<Self as crate::host::Extended>::Extension>>>,
     pub(crate) timestamps: Arc<super::sessions::Timestamps>,
@@ -33,12 +36,13 @@ pub struct LocalShard {
 
 impl LocalShard {
     /// A replica that has just started.
-    pub(crate) fn new(group: Group, store: ShardStore, feed: Feed) -> Self {
+    pub(crate) fn new(group: Group, store: ShardStore, disk: ReplicaDisk, feed: Feed) -> Self {
         Self {
             is_keyspace: store.limits().is_keyspace(),
             holding: Arc::default(),
             group,
             store,
+            disk,
             queues: Arc::default(),
             timestamps: Arc::default(),
             feed,

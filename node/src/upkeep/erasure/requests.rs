@@ -122,6 +122,7 @@ impl Eraser {
 
     /// Cleans what has changed since `cleaned`. It does all steps, and returns the gravest failure.
     async fn clean(&self, held: &Holdings, cleaned: Option<&Holdings>) -> Result<(), EraseError> {
+        let all_open = self.check_none_to_reopen().await;
         let shards = self
             .host
             .shards_where(|local| cleaned.is_none_or(|it| held.differs_in(it, local.group.replica())));
@@ -130,7 +131,7 @@ impl Eraser {
             // The copy for a split may have rows that were collected since. The split does without it.
             self.host.blocking(move || local.store.drop_stage()).await;
         }
-        let mut outcome = self.delete_leftovers().await;
+        let mut outcome = self.delete_leftovers().await.and(all_open);
         // Seeded bug B142: an erasure leaves the samples.
         if cleaned.is_none() && !seeded_bug::is_on("B142") {
             let cleared = self.windows.clear_samples().await;
