@@ -2,6 +2,7 @@
 //!
 //! Only this part adds to or removes from the replicas that the [`Host`] lists. Requests do not pass through it.
 
+mod copies;
 mod damage;
 mod intakes;
 mod inventory;

@@ -5,11 +5,11 @@
 
 use std::path::PathBuf;
 
-use placement::{ReplicaId, Roster, ShardId};
+use placement::{Era, ReplicaId, Roster, ShardId};
 use storage::shard::ShardStore;
 
-use super::{RecoverError, Replicas};
-use crate::host::{FencedBy, FolderError, ShardMap};
+use super::{RecoverError, ReplicaError, Replicas};
+use crate::host::{FencedBy, FolderError, LocalShard, ShardMap};
 use crate::sync;
 
 impl Replicas {
@@ -51,13 +51,21 @@ impl Replicas {
         for local in self.host.shards_where(|local| local.store.is_frozen()) {
             let replica = local.group.replica();
             if let Some(fence) = fence_of_unlisted(roster, replica, &local.store)
-                && self.outlive_merged(&local).await.is_ok()
+                && self.release_frozen(&local).await.is_ok()
             {
                 let _changing = self.shared.changing.lock().await;
                 self.retire(replica, fence).await?;
             }
         }
         Ok(())
+    }
+
+    /// One of an earlier era must stop even if it is the last copy of its keys. The fence keeps its file.
+    async fn release_frozen(&self, local: &LocalShard) -> Result<(), ReplicaError> {
+        match Era::of(local.group.replica()) < self.host.era() {
+            true => self.release_from_neighbours(local).await,
+            false => self.outlive_merged(local).await,
+        }
     }
 
     /// Fences a replica whose group has not started, if it is superseded. Returns whether it is.
