@@ -70,17 +70,17 @@ impl Chronicle {
         }
         for (number, host) in hosts.iter().enumerate() {
             self.replicas_of(number, host);
-            if !host.has_flipped_bits
+            if !host.may_be_damaged()
                 && self.broken.is_empty()
                 && host.replicas().is_some_and(|it| it.has_damaged_replica())
             {
                 self.broken.push(format!(
-                    "h{number} has a damaged replica, though no bit was flipped"
+                    "h{number} has a damaged replica, though no bit was flipped and no read has failed"
                 ));
             }
             self.rotten.extend(
                 host.host()
-                    .filter(|_| host.has_flipped_bits)
+                    .filter(|_| host.may_be_damaged())
                     .map(|host| host.id()),
             );
         }
@@ -134,7 +134,7 @@ impl Chronicle {
         if self.starts.insert(number, host.starts()) != Some(host.starts()) {
             self.present.remove(&number);
         }
-        let is_damaged = host.has_flipped_bits;
+        let is_damaged = host.may_be_damaged();
         let running = host.host().filter(|host| !host.stop().is_cancelled());
         let Some((host, replicas)) = running.zip(host.replicas()) else {
             self.present.remove(&number);

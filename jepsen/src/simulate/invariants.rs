@@ -100,6 +100,7 @@ impl Invariants {
             }
         }
         self.note_destroyed(hosts);
+        self.note_closed(hosts);
         // Durability first: a leader may count what a follower made durable in this very step.
         for (_, _, group, _, vitals) in &changed {
             if let Some(flushed) = vitals.flushed_index.max(vitals.applied.map(|at| at.index)) {
@@ -157,6 +158,24 @@ impl Invariants {
                     .or_default()
                     .durable
                     .insert(*replica, last);
+            }
+        }
+    }
+
+    /// A replica that has failed a read stops in the middle of a step, and restarts while its host runs on.
+    fn note_closed(&mut self, hosts: &[SimHost]) {
+        for (number, host) in hosts
+            .iter()
+            .enumerate()
+            .filter(|(_, host)| host.has_failed_reads())
+        {
+            let Some(host) = host.host() else { continue };
+            let is_open = |group: ShardId| host.raft().is_some_and(|raft| raft.group(group).is_some());
+            let closed = self
+                .seen
+                .extract_if(.., |(on, group), _| *on == number && !is_open(*group));
+            for ((_, group), (replica, _)) in closed {
+                self.groups.entry(group).or_default().unsure.insert(replica);
             }
         }
     }

@@ -19,6 +19,7 @@ mod links;
 mod machines;
 mod nodes;
 mod plan;
+mod read_errors;
 mod schedule;
 mod script;
 mod seams;

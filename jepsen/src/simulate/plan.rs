@@ -78,6 +78,8 @@ pub enum FaultClass {
     OlderLog,
     /// A host is restarted on another host's `log/`.
     ForeignLog,
+    /// Reads of one host's shard files fail, once or for a while.
+    ReadError,
 }
 
 impl FaultClass {
@@ -108,7 +110,7 @@ impl FaultClass {
     pub const LOCAL: [Self; 2] = [Self::ProcessKill, Self::ClockJump];
 
     /// Never drawn for a preset.
-    pub const ON_REQUEST: [Self; 7] = [
+    pub const ON_REQUEST: [Self; 8] = [
         Self::OlderLog,
         Self::ForeignLog,
         Self::SmallMtu,
@@ -116,6 +118,7 @@ impl FaultClass {
         Self::WildClockRates,
         Self::RepeatedWipe,
         Self::StalledDisk,
+        Self::ReadError,
     ];
 
     /// All that a cluster must bear.
@@ -158,6 +161,7 @@ impl FaultClass {
             Self::SmallMtu => "small-mtu",
             Self::OlderLog => "older-log",
             Self::ForeignLog => "foreign-log",
+            Self::ReadError => "read-error",
             Self::Wipe => "wipe",
             Self::RepeatedWipe => "repeated-wipe",
             Self::BitRot => "bit-rot",
@@ -330,7 +334,11 @@ impl Plan {
             plan.faults.insert(0, FaultClass::SmallMtu);
             plan.faults_for += super::weather::HOMES_LEFT;
         }
-        for class in [FaultClass::OlderLog, FaultClass::ForeignLog] {
+        for class in [
+            FaultClass::OlderLog,
+            FaultClass::ForeignLog,
+            FaultClass::ReadError,
+        ] {
             if Parts::draws(seed, class.name(), 250) {
                 plan.faults
                     .insert(pick(&mut chance, 3.min(plan.faults.len())), class);

@@ -11,6 +11,7 @@ use storage::failpoint::{Action, Firing};
 use super::invariants::Invariants;
 use super::links::{self, Link, name};
 use super::plan::{FaultClass, Plan, pick};
+use super::read_errors::ReadErrors;
 use super::script::Strike;
 use super::spoil;
 use super::world::{MEMORY_BYTES, World, YEAR_MS};
@@ -65,6 +66,7 @@ pub(super) struct Weather {
     /// The host that may find bits flipped on its disk.
     rotten: Option<usize>,
     ageing: Option<Ageing>,
+    read_errors: Option<ReadErrors>,
 }
 
 /// A host and a fail point of its.
@@ -89,6 +91,8 @@ struct Active {
     starved: Option<usize>,
     /// The host whose link loses full packets.
     degraded: Option<usize>,
+    /// The host whose reads fail.
+    unreadable: Option<usize>,
     /// The host that has a wrong `log/`, and its own.
     own_log: Option<(usize, LogCopy)>,
 }
@@ -107,6 +111,7 @@ impl Active {
             stalled: None,
             starved: None,
             degraded: None,
+            unreadable: None,
             own_log: None,
         }
     }
@@ -129,6 +134,7 @@ impl Active {
             .chain(&self.stalled)
             .chain(&self.starved)
             .chain(&self.degraded)
+            .chain(&self.unreadable)
             .map(|host| name(*host));
         let links = self.links.iter().map(|(a, b)| format!("{a}-{b}"));
         hosts.chain(links).chain(points).collect()
@@ -160,6 +166,7 @@ impl Weather {
             spoilt: None,
             rotten: None,
             ageing: None,
+            read_errors: None,
         }
     }
 
@@ -172,6 +179,7 @@ impl Weather {
         recorder: &Recorder,
     ) {
         self.check_refusals(world, checks);
+        self.check_read_errors(world, checks);
         for fault in self.expire(now) {
             self.undo(fault, world, checks, recorder);
         }
@@ -257,6 +265,7 @@ impl Weather {
             self.undo(fault, world, checks, recorder);
         }
         checks.alone.clear();
+        self.read_errors.iter().for_each(|errors| errors.lift(world));
         for number in 0..world.hosts.len() {
             // One without power may not have noticed yet, and nobody would start it when it has.
             if world.hosts[number].ended().is_some() || world.hosts[number].disk.is_doomed() {
@@ -293,6 +302,25 @@ impl Weather {
                 if down =>
             {
                 return;
+            }
+            // A schedule has at most one disk that costs replicas.
+            FaultClass::Wipe | FaultClass::BitRot | FaultClass::RepeatedWipe
+                if self.read_errors.is_some() =>
+            {
+                return;
+            }
+            FaultClass::ReadError if self.spoilt.is_some() => return,
+            FaultClass::ReadError => {
+                self.read_errors = self
+                    .read_errors
+                    .take()
+                    .or_else(|| ReadErrors::aimed(victim, world));
+                let is_down = self.is_unreadable_host_down();
+                let Some(errors) = self.read_errors.as_mut().filter(|_| !is_down) else {
+                    return;
+                };
+                errors.begin(lasts, world);
+                fault.unreadable = Some(errors.host);
             }
             FaultClass::ProcessKill => {
                 world.kill_process(victim);
@@ -395,8 +423,9 @@ impl Weather {
         if targets.is_empty() {
             return;
         }
-        // A step at which the power is to go off may never come, and a lack of memory counts by its alarm.
-        if fault.armed.is_empty() && fault.starved.is_none() {
+        // A step at which the power is to go off, or a read, may never come. A lack of memory counts by its
+        // alarm.
+        if fault.armed.is_empty() && fault.starved.is_none() && fault.unreadable.is_none() {
             *self.tally.entry(class.name().to_owned()).or_default() += 1;
         }
         recorder.event(Happening::FaultStart {
@@ -419,6 +448,28 @@ impl Weather {
                     .broken
                     .push(format!("{host} has started in spite of {class}"));
             }
+        }
+    }
+
+    fn is_unreadable_host_down(&self) -> bool {
+        self.read_errors
+            .as_ref()
+            .is_some_and(|errors| self.is_down(errors.host))
+    }
+
+    fn check_read_errors(&mut self, world: &World<'_>, checks: &mut Invariants) {
+        let is_down = self.is_unreadable_host_down();
+        let Some(errors) = &mut self.read_errors else {
+            return;
+        };
+        checks
+            .broken
+            .extend(errors.observe(&world.hosts[errors.host], is_down));
+        if errors.has_struck() {
+            *self
+                .tally
+                .entry(FaultClass::ReadError.name().to_owned())
+                .or_default() += 1;
         }
     }
 
@@ -549,6 +600,9 @@ impl Weather {
         if let Some((host, own)) = fault.own_log {
             world.crash(host);
             own.swap_into(&world.hosts[host].disk);
+        }
+        if let Some(errors) = self.read_errors.as_ref().filter(|_| fault.unreadable.is_some()) {
+            errors.end(fault.until - fault.since, world);
         }
         if let Some(host) = fault.stalled {
             world.hosts[host].stall.end();

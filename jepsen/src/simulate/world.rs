@@ -112,6 +112,15 @@ impl SimHost {
         }
     }
 
+    /// Whether a fault has given it cause to set a replica aside.
+    pub(super) fn may_be_damaged(&self) -> bool {
+        self.has_flipped_bits || self.has_failed_reads()
+    }
+
+    pub(super) fn has_failed_reads(&self) -> bool {
+        self.disk.stats().reads_failed > 0
+    }
+
     /// Why the host ended by itself, if it did.
     pub(super) fn ended(&self) -> Option<String> {
         self.lock().ended.clone()

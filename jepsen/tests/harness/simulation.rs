@@ -215,6 +215,7 @@ scripted! {
     a_restore_is_interrupted,
     a_greedy_tenant_is_sliced,
     lowered_limits_spare_stored_keys,
+    reads_fail,
 }
 
 #[test]

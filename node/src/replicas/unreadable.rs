@@ -151,3 +151,143 @@ impl Replicas {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::assert_matches;
+    use std::sync::Arc;
+
+    use client::{Client, ClientConfig};
+    use placement::{KeyRange, Predecessor};
+    use raft::Urgency;
+    use storage::sim_disk::SimDisk;
+
+    use super::*;
+    use crate::host::Host;
+    use crate::replicas::Beginning;
+    use crate::replicas::merges::tests::{UPPER, absorption, freeze, split};
+    use crate::serve::testing::{PATIENCE, Served, eventually, on_a_runtime};
+
+    const REPLICAS: &str = "/host/replicas/";
+    /// Above the key at which the shard is split. Their values do not fit into the file's cache.
+    const KEYS: [&str; 12] = ["n", "o", "p", "q", "r", "s", "t", "u", "v", "w", "x", "y"];
+    const VALUE_BYTES: usize = 256 << 10;
+
+    /// A host with the only replica of a shard, whose rows are in its file.
+    async fn with_rows(disk: &Arc<SimDisk>) -> (Served, LocalShard) {
+        let served = Served::start(disk, |_, _| {}).await;
+        served.init().await;
+        let client = Client::connect(ClientConfig::new([served.host.address()])).await;
+        let client = client.unwrap().with_deadline(PATIENCE);
+        for key in KEYS {
+            client.put(key, vec![7; VALUE_BYTES]).await.unwrap();
+        }
+        let local = served.host.shards().remove(0);
+        local.group.checkpoint(Urgency::Awaited).await.unwrap();
+        (served, local)
+    }
+
+    fn has_rows(host: &Host, shard: ShardId) -> bool {
+        host.shard(shard).is_some_and(|local| {
+            let read = |key: &&str| local.store.get(key.as_bytes());
+            let mut pairs = KEYS.iter().map(read);
+            pairs.all(|pair| matches!(pair, Ok(Some(pair)) if pair.value.len() == VALUE_BYTES))
+        })
+    }
+
+    /// Mends the disk, and expects all rows in `shard`, no alarm and a running host.
+    async fn assert_heals(served: Served, disk: &SimDisk, shard: ShardId) {
+        disk.mend();
+        let replicas = &served.node.replicas;
+        eventually(|| !replicas.has_damaged_replica() && has_rows(&served.host, shard)).await;
+        served.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_only_replica_is_set_aside_after_a_failed_read_until_its_disk_recovers() {
+        let disk = Arc::new(SimDisk::new(1));
+        let (served, local) = with_rows(&disk).await;
+        let (replicas, shard) = (&served.node.replicas, local.group.id());
+        disk.fail_reads(REPLICAS, u64::MAX);
+        assert!(!has_rows(&served.host, shard));
+        eventually(|| replicas.has_damaged_replica()).await;
+        let detail = &replicas.damaged_replicas()[&local.group.replica()].detail;
+        assert!(detail.contains("a read failed"), "{detail}");
+        assert!(replicas.file_to_reopen().await.is_some());
+        // A task that finds the failure later must not stop the host.
+        assert!(replicas.stop_if_damaged(shard).await);
+        assert_heals(served, &disk, shard).await;
+    }
+
+    #[test]
+    fn a_host_starts_without_a_replica_that_it_cannot_read() {
+        let disk = Arc::new(SimDisk::new(1));
+        let shard = on_a_runtime(async {
+            let (served, local) = with_rows(&disk).await;
+            served.stop().await;
+            local.group.id()
+        });
+        disk.crash();
+        disk.fail_reads(&format!("{REPLICAS}s"), u64::MAX);
+        on_a_runtime(async {
+            let served = Served::start(&disk, |_, _| {}).await;
+            eventually(|| served.host.is_member()).await;
+            assert!(served.node.replicas.has_damaged_replica());
+            assert_heals(served, &disk, shard).await;
+        });
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_split_that_cannot_read_its_rows_keeps_them() {
+        let disk = Arc::new(SimDisk::new(1));
+        let (served, lower) = with_rows(&disk).await;
+        let replicas = &served.node.replicas;
+        let changing = replicas.lock_changes().await;
+        split(&served.host, &lower).await;
+        disk.fail_reads(REPLICAS, u64::MAX);
+        drop(changing);
+        eventually(|| replicas.has_damaged_replica()).await;
+        // An empty replica would take the place of the one with the rows.
+        let beginning = Beginning {
+            range: KeyRange::full(),
+            generation: lower.store.generation(),
+            limits: BTreeMap::new(),
+        };
+        let of = Predecessor {
+            shard: lower.group.id(),
+            replica: lower.group.replica(),
+            generation: lower.store.generation(),
+        };
+        let made = replicas
+            .create_successor(UPPER, ReplicaId(UPPER.0), beginning, of)
+            .await;
+        assert_matches!(made, Err(ReplicaError::ToCome(_)));
+        assert_heals(served, &disk, UPPER).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_merge_that_cannot_read_its_source_ends_once_it_can() {
+        let disk = Arc::new(SimDisk::new(1));
+        let (served, lower) = with_rows(&disk).await;
+        let host = &served.host;
+        split(host, &lower).await;
+        let upper = freeze(host).await;
+        eventually(|| !upper.store.must_keep_frozen()).await;
+        disk.fail_reads(&format!("{REPLICAS}s{}-", UPPER.0), u64::MAX);
+        let (group, entry) = (lower.group.clone(), absorption(host, &lower, &upper));
+        tokio::spawn(async move { drop(group.propose(entry).await) });
+        eventually(|| lower.disk.failure().is_some()).await;
+        assert_heals(served, &disk, lower.group.id()).await;
+    }
+
+    #[test]
+    fn pauses_double_until_a_replica_has_been_quiet() {
+        let mut pauses = Pauses::default();
+        let pause_s = |now_s| {
+            pauses
+                .after_failure(ReplicaId(1), Duration::from_secs(now_s))
+                .as_secs()
+        };
+        assert_eq!([0, 1, 3, 7, 15, 31, 91].map(pause_s), [1, 2, 4, 8, 16, 16, 1]);
+    }
+}

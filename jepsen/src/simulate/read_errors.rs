@@ -1,0 +1,90 @@
+//! The fault `read-error`: reads of shards' files fail on one host, which must not end of it.
+//!
+//! That the shards serve again, and that no replica stays set aside, is checked after the heal as for any
+//! fault.
+
+use std::time::Duration;
+
+use super::links::name;
+use super::world::{SimHost, World};
+
+const SHARD_FILES: &str = "/data/replicas/s";
+/// A fault of this length fails every read until it ends. A shorter one fails one read, whenever that comes.
+const LASTING_MIN: Duration = Duration::from_secs(2);
+
+/// The host whose reads fail. It is the same for a whole schedule, so that every shard keeps a quorum.
+pub(super) struct ReadErrors {
+    pub(super) host: usize,
+    /// Its failed reads at the last step.
+    seen: u64,
+    /// The same at the last strike, until that has failed one.
+    struck_at: Option<u64>,
+    /// The number of its present start, and its failed reads before that.
+    start: (u64, u64),
+    /// The last start that another fault was allowed to end.
+    excused_start: Option<u64>,
+}
+
+impl ReadErrors {
+    /// Chooses the first host from `first` on that leads a shard.
+    pub(super) fn aimed(first: usize, world: &World<'_>) -> Option<Self> {
+        let leads = |number: &usize| {
+            let host = world.hosts[*number].host();
+            host.is_some_and(|host| host.shards().iter().any(|local| local.group.is_leader()))
+        };
+        let host = (first..world.hosts.len()).chain(0..first).find(leads)?;
+        Some(Self {
+            host,
+            seen: 0,
+            struck_at: None,
+            start: (world.hosts[host].starts(), 0),
+            // An earlier fault may have left it with a file that takes no more writes.
+            excused_start: (world.hosts[host].disk.stats().writes_failed > 0)
+                .then(|| world.hosts[host].starts()),
+        })
+    }
+
+    pub(super) fn begin(&mut self, length: Duration, world: &World<'_>) {
+        let host = &world.hosts[self.host];
+        // These shards are small enough to be served from their caches. One that fails here fails its next
+        // checkpoint.
+        for local in host.host().map(|host| host.shards()).unwrap_or_default() {
+            drop(local.store.empty_cache());
+        }
+        let count = if length < LASTING_MIN { 1 } else { u64::MAX };
+        host.disk.fail_reads(SHARD_FILES, count);
+        self.struck_at = Some(self.seen);
+    }
+
+    /// Ends a fault of this length.
+    pub(super) fn end(&self, length: Duration, world: &World<'_>) {
+        if length >= LASTING_MIN {
+            self.lift(world);
+        }
+    }
+
+    pub(super) fn lift(&self, world: &World<'_>) {
+        world.hosts[self.host].disk.fail_reads(SHARD_FILES, 0);
+    }
+
+    /// Whether the last strike has just failed its first read.
+    pub(super) fn has_struck(&mut self) -> bool {
+        let seen = self.seen;
+        self.struck_at.take_if(|before| *before < seen).is_some()
+    }
+
+    /// Returns a violation if the host has ended after a failed read. `is_down`: another fault may end it.
+    pub(super) fn observe(&mut self, host: &SimHost, is_down: bool) -> Option<String> {
+        let starts = host.starts();
+        if starts != self.start.0 {
+            self.start = (starts, self.seen);
+        }
+        self.seen = host.disk.stats().reads_failed;
+        if is_down || host.disk.is_doomed() {
+            self.excused_start = Some(starts);
+        }
+        let reason = host.ended().filter(|_| self.seen > self.start.1)?;
+        (self.excused_start.replace(starts) != Some(starts))
+            .then(|| format!("{} has ended after a failed read: {reason}", name(self.host)))
+    }
+}
