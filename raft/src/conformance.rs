@@ -13,11 +13,16 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use storage::clock::ManualClock;
 use storage::disk::RealDisk;
 use storage::log::{LogGroup, LogHub, LogOptions, LogWriter};
-use storage::shard::{Capture, Export, Import, ImportedFile, ShardIdentity, ShardOptions, ShardStore};
+use storage::shard::{
+    Capture, Export, Import, ImportedFile, ShardIdentity, ShardOptions, ShardStore, from_memory,
+};
 
 use crate::env::{Connecting, Connector, Env, TokioExecutor};
 use crate::log_store::LogStore;
-use crate::machine::{Captured, Imported, Machine, MachineFault, Response, SnapshotSink, SnapshotSource};
+use crate::machine::{
+    Captured, Deferred, Imported, Machine, MachineFault, NotApplied, Response, SnapshotSink, SnapshotSource,
+    Way,
+};
 use crate::runtime::{ClockSkew, HostContext};
 use crate::snapshot::transfers::{SnapshotLimits, Transfers};
 use crate::state_machine::{Cell, FlushGate, StateMachine};
@@ -50,6 +55,19 @@ fn fault(error: impl std::fmt::Display) -> MachineFault {
     MachineFault::Storage(error.to_string())
 }
 
+/// A command that needs the disk.
+struct Refused(Arc<ShardMachine>, Position, Bytes);
+
+impl Deferred for Refused {
+    fn way(self: Box<Self>) -> Way {
+        Way::Whole(self)
+    }
+
+    fn apply(&self) -> Result<Response, MachineFault> {
+        self.0.apply(self.1, Some(&self.2), true)
+    }
+}
+
 impl Machine for ShardMachine {
     fn reshapes(&self) -> u64 {
         self.0.generation() - 1
@@ -59,7 +77,14 @@ impl Machine for ShardMachine {
         self.0.last_outdated_entry()
     }
 
-    fn apply(&self, at: Position, command: Option<&Bytes>) -> Result<Response, MachineFault> {
+    fn try_apply(self: Arc<Self>, at: Position, command: &Bytes, _: bool) -> Result<Response, NotApplied> {
+        match from_memory(|| self.apply(at, Some(command), true)) {
+            Some(response) => Ok(response?),
+            None => Err(NotApplied::Deferred(Box::new(Refused(self, at, command.clone())))),
+        }
+    }
+
+    fn apply(&self, at: Position, command: Option<&Bytes>, _: bool) -> Result<Response, MachineFault> {
         let at = storage::shard::Position {
             term: at.term,
             index: at.index,

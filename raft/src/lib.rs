@@ -75,8 +75,8 @@ pub use host::{DestroyError, HostIdentity, OpenGroupError, RaftHost, StartGroup}
 pub use inspect::{EntryPrint, Role, Vitals};
 pub use lease::serve::{HeldRead, LeaseVitals};
 pub use machine::{
-    Captured, Imported, Machine, MachineFault, Preparation, Release, Response, Slices, SnapshotSink,
-    SnapshotSource,
+    Captured, Deferred, Imported, Machine, MachineFault, NotApplied, Preparation, Release, Response, Slices,
+    SnapshotSink, SnapshotSource, Way,
 };
 pub use meter::{Meter, Usage};
 pub use peer::{COMMAND_BYTES_MAX, PeerService, serve_peer};

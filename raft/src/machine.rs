@@ -1,10 +1,11 @@
 //! What a group replicates: a state machine with durable checkpoints.
 //!
-//! The replicator calls [`Machine::apply`] for each committed entry, in order, from one task. Durability is two
-//! steps: [`Machine::capture`] freezes the state (fast, between two applies) and [`Captured::write`] makes it
-//! durable (slow, beside further applies), but only once the replica's own log is flushed up to the captured
-//! index: a state ahead of its log would be refused at the next start. The `mark` is the replicator's own record
-//! of what the state covers; a machine keeps it beside the state, in the same transaction, and hands it back.
+//! The replicator calls [`Machine::try_apply`] for each committed entry, in order, from one task. Durability
+//! is two steps: [`Machine::capture`] freezes the state (fast, between two applies) and [`Captured::write`]
+//! makes it durable (slow, beside further applies), but only once the replica's own log is flushed up to the
+//! captured index: a state ahead of its log would be refused at the next start. The `mark` is the
+//! replicator's own record of what the state covers; a machine keeps it beside the state, in the same
+//! transaction, and hands it back.
 
 use std::any::Any;
 use std::pin::Pin;
@@ -79,31 +80,69 @@ pub type Preparation = Pin<Box<dyn Future<Output = Result<(), MachineFault>> + S
 /// Applies one entry in short steps, on other threads. Nothing changes until it is polled.
 pub type Slices = Pin<Box<dyn Future<Output = Result<Response, MachineFault>> + Send>>;
 
-/// A replicated state machine. All methods are synchronous; those marked *blocking* run on the blocking executor.
+/// Why [`Machine::try_apply`] has no response.
+pub enum NotApplied {
+    /// The command is long, or needs the disk or a [`Preparation`]. Nothing has changed.
+    Deferred(Box<dyn Deferred>),
+    /// The replica stops.
+    Fault(MachineFault),
+}
+
+impl From<MachineFault> for NotApplied {
+    fn from(fault: MachineFault) -> Self {
+        Self::Fault(fault)
+    }
+}
+
+/// A decoded command that waits to be applied. A group has at most one, since no later entry is tried
+/// meanwhile.
+pub trait Deferred: Send {
+    /// What it needs before it can be applied; `None` for nearly all. When that is awaited, a durable
+    /// checkpoint covers every command before this one, and until the command is applied nothing is captured
+    /// or installed.
+    fn preparation(&self) -> Option<Preparation> {
+        None
+    }
+
+    /// Chooses how it is applied. *Blocking.*
+    fn way(self: Box<Self>) -> Way;
+
+    /// Reads what it needs from the disk, so that applying it does not. *Blocking.*
+    fn prefetch(&self) {}
+
+    /// Applies it whole. It may first be tried [`from_memory`](storage::shard::from_memory), and must change
+    /// nothing if that refuses it.
+    fn apply(&self) -> Result<Response, MachineFault>;
+}
+
+/// How a [`Deferred`] command is applied.
+pub enum Way {
+    /// In one step.
+    Whole(Box<dyn Deferred>),
+    /// Nothing is captured while the slices run, and they are dropped if the replica is closed.
+    Sliced(Slices),
+}
+
+/// A replicated state machine. All methods are synchronous; those marked *blocking* run on the blocking
+/// executor.
 pub trait Machine: Send + Sync + 'static {
-    /// What the command needs before it can be applied; `None` for nearly all. When it is awaited, a durable checkpoint
-    /// covers every command before this one, and until the command is applied nothing is captured or installed.
-    fn preparation(&self, _command: &Bytes) -> Option<Preparation> {
-        None
-    }
+    /// Applies one committed entry on this thread, however long it takes; `None` for an entry that carries no
+    /// command. The response may be empty unless it `is_awaited`.
+    fn apply(
+        &self,
+        at: Position,
+        command: Option<&Bytes>,
+        is_awaited: bool,
+    ) -> Result<Response, MachineFault>;
 
-    /// Reads what the next command needs from the disk, so that applying it does not. *Blocking.*
-    fn prefetch(&self, _command: &Bytes, _is_awaited: bool) {}
-
-    /// Takes the place of [`Machine::apply`] for a command that is too long for one step, which that must refuse
-    /// [`from_memory`](storage::shard::from_memory). Nothing is captured while it runs, and it is dropped if the replica
-    /// is closed. *Blocking.*
-    fn slices(self: Arc<Self>, _at: Position, _command: &Bytes, _is_awaited: bool) -> Option<Slices> {
-        None
-    }
-
-    /// Applies one committed entry; `None` for an entry that carries no command. It is first tried
-    /// [`from_memory`](storage::shard::from_memory), and must change nothing if that refuses it.
-    fn apply(&self, at: Position, command: Option<&Bytes>) -> Result<Response, MachineFault>;
-
-    /// The same where nobody waits for the response, as on followers.
-    fn apply_unheard(&self, at: Position, command: Option<&Bytes>) -> Result<(), MachineFault> {
-        self.apply(at, command).map(drop)
+    /// The same on a thread that must not block. A machine that is not all in memory defers what would block.
+    fn try_apply(
+        self: Arc<Self>,
+        at: Position,
+        command: &Bytes,
+        is_awaited: bool,
+    ) -> Result<Response, NotApplied> {
+        Ok(self.apply(at, Some(command), is_awaited)?)
     }
 
     /// The mark of the last durable checkpoint, as found when the machine was opened or last installed.

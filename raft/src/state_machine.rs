@@ -29,7 +29,9 @@ use crate::binding::Binding;
 use crate::convert::Mark;
 use crate::env::Env;
 use crate::log_store::LogStore;
-use crate::machine::{Captured, Imported, Machine, MachineFault, Preparation, Release, Response, Slices};
+use crate::machine::{
+    Captured, Deferred, Imported, Machine, MachineFault, NotApplied, Release, Response, Slices, Way,
+};
 use crate::snapshot::former_range::FormerRange;
 use crate::snapshot::put_off::PutOff;
 use crate::types::{ConfStamp, Entry, LeaderId, LogId, Membership, Position, StoredMembership, TypeConfig};
@@ -39,6 +41,9 @@ pub(crate) type RaftSnapshot = Snapshot<LeaderId, Membership, SnapshotContent>;
 
 /// A frozen state, and the mark that it covers.
 type Frozen = (Box<dyn Captured>, Mark);
+
+/// An entry that could not be applied at once, with its decoded command.
+type Waiting = (EntryResponder<TypeConfig>, Box<dyn Deferred>);
 
 /// The most entries that are applied in one piece in the background, and the fewest: what comes a few at a time is no log to go
 /// through, and would wait for the processor each time.
@@ -375,47 +380,47 @@ impl Cell {
 
     /// Applies an entry once what it needs is there.
     async fn apply_prepared(self: &Arc<Self>, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
-        let Some(preparation) = self.preparation(&item) else {
-            return match self.apply_from_memory(item)? {
-                Some(item) => Box::pin(self.apply_prefetched(item)).await,
-                None => Ok(()),
-            };
+        let Some(waiting) = self.try_apply(item)? else {
+            return Ok(());
+        };
+        Box::pin(self.apply_deferred(waiting)).await
+    }
+
+    async fn apply_deferred(self: &Arc<Self>, (item, deferred): Waiting) -> Result<(), MachineFault> {
+        let Some(preparation) = deferred.preparation() else {
+            return self.apply_prefetched((item, deferred)).await;
         };
         self.checkpoint(Urgency::Awaited).await?;
         let _writing = self.writing.lock().await;
         let prepared = self.closed.run_until_cancelled(preparation).await;
         prepared.ok_or(MachineFault::Closed)??;
-        match self.slices(&item) {
-            Some(slices) => self.apply_sliced(item, slices).await,
-            None => self.apply(item),
+        match deferred.way() {
+            Way::Sliced(slices) => self.apply_sliced(item, slices).await,
+            Way::Whole(deferred) => self.apply_whole((item, deferred)),
         }
     }
 
     /// Applies an entry that is long or needs the disk. That is read on another thread, and without the lock of the mark.
-    async fn apply_prefetched(
-        self: &Arc<Self>,
-        item: EntryResponder<TypeConfig>,
-    ) -> Result<(), MachineFault> {
-        if let Some(command) = &item.0.payload.command {
-            let (machine, command, is_awaited) = (self.machine.clone(), command.0.clone(), item.1.is_some());
-            let at = position_of(&item.0);
-            let prefetch = move || {
-                let slices = machine.clone().slices(at, &command, is_awaited);
-                if slices.is_none() {
-                    machine.prefetch(&command, is_awaited);
-                }
-                slices
-            };
-            if let Some(slices) = self.env.blocking(prefetch).await {
-                return self.apply_sliced(item, slices).await;
+    async fn apply_prefetched(self: &Arc<Self>, (item, deferred): Waiting) -> Result<(), MachineFault> {
+        let prefetch = move || {
+            let way = deferred.way();
+            if let Way::Whole(deferred) = &way {
+                deferred.prefetch();
             }
-        }
-        let Some(item) = self.apply_from_memory(item)? else {
-            return Ok(());
+            way
         };
+        let deferred = match self.env.blocking(prefetch).await {
+            Way::Sliced(slices) => return self.apply_sliced(item, slices).await,
+            Way::Whole(deferred) => deferred,
+        };
+        if let Some(response) = from_memory(|| self.execute(&item, || deferred.apply())) {
+            return response.map(|response| respond(item, response));
+        }
         // A fold has ended since, or the row cache has not kept a value.
         let this = self.clone();
-        self.env.blocking(move || this.apply(item)).await
+        self.env
+            .blocking(move || this.apply_whole((item, deferred)))
+            .await
     }
 
     async fn apply_sliced(
@@ -433,22 +438,17 @@ impl Cell {
         Ok(())
     }
 
-    fn slices(&self, (entry, responder): &EntryResponder<TypeConfig>) -> Option<Slices> {
-        let command = entry.payload.command.as_ref()?;
-        self.machine
-            .clone()
-            .slices(position_of(entry), &command.0, responder.is_some())
-    }
-
-    /// Applies an entry, or returns it if it needs the disk.
-    fn apply_from_memory(
-        &self,
-        item: EntryResponder<TypeConfig>,
-    ) -> Result<Option<EntryResponder<TypeConfig>>, MachineFault> {
-        let Some(response) = from_memory(|| self.execute(&item)) else {
-            return Ok(Some(item));
+    /// Applies an entry, or returns it if that would block.
+    fn try_apply(&self, item: EntryResponder<TypeConfig>) -> Result<Option<Waiting>, MachineFault> {
+        let Some(command) = &item.0.payload.command else {
+            return self.apply(item).map(|()| None);
         };
-        respond(item, response?);
+        let (machine, at) = (self.machine.clone(), position_of(&item.0));
+        match self.execute(&item, || machine.try_apply(at, &command.0, item.1.is_some())) {
+            Ok(response) => respond(item, response),
+            Err(NotApplied::Deferred(deferred)) => return Ok(Some((item, deferred))),
+            Err(NotApplied::Fault(fault)) => return Err(fault),
+        }
         Ok(None)
     }
 
@@ -477,61 +477,66 @@ impl Cell {
             let this = self.clone();
             let applying = self.env.background(move || {
                 while let Some(item) = items.next() {
-                    if this.preparation(&item).is_some() {
-                        return Ok((Some((item, None)), items));
-                    }
-                    // Most entries end here, and are decoded once.
-                    let Some(item) = this.apply_from_memory(item)? else {
+                    let Some((item, deferred)) = this.try_apply(item)? else {
                         continue;
                     };
-                    if let Some(slices) = this.slices(&item) {
-                        return Ok((Some((item, Some(slices))), items));
+                    if deferred.preparation().is_some() {
+                        return Ok((Some((item, Way::Whole(deferred))), items));
                     }
-                    this.apply(item)?;
+                    match deferred.way() {
+                        Way::Whole(deferred) => this.apply_whole((item, deferred))?,
+                        sliced @ Way::Sliced(_) => return Ok((Some((item, sliced)), items)),
+                    }
                 }
                 Ok::<_, MachineFault>((None, items))
             });
             let (to_prepare, left) = applying.await?;
             items = left;
             match to_prepare {
-                Some((item, Some(slices))) => self.apply_sliced(item, slices).await?,
-                Some((item, None)) => self.apply_prepared(item).await?,
+                Some((item, Way::Sliced(slices))) => self.apply_sliced(item, slices).await?,
+                Some((item, Way::Whole(deferred))) => self.apply_deferred((item, deferred)).await?,
                 None => return Ok(()),
             }
         }
     }
 
-    /// What an entry needs before it can be applied, after all before it.
-    fn preparation(&self, (entry, _): &EntryResponder<TypeConfig>) -> Option<Preparation> {
-        let command = entry.payload.command.as_ref()?;
-        self.machine.preparation(&command.0)
-    }
-
     fn apply(&self, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
-        self.execute(&item).map(|response| respond(item, response))
+        let response = self.execute(&item, || self.apply_to_machine(&item.0, item.1.is_some()));
+        response.map(|response| respond(item, response))
     }
 
-    fn execute(&self, (entry, responder): &EntryResponder<TypeConfig>) -> Result<Response, MachineFault> {
+    fn apply_to_machine(&self, entry: &Entry, is_awaited: bool) -> Result<Response, MachineFault> {
+        let command = entry.payload.command.as_ref().map(|command| &command.0);
+        self.machine.apply(position_of(entry), command, is_awaited)
+    }
+
+    fn apply_whole(&self, (item, deferred): Waiting) -> Result<(), MachineFault> {
+        let response = self.execute(&item, || deferred.apply());
+        response.map(|response| respond(item, response))
+    }
+
+    fn execute<E: From<MachineFault>>(
+        &self,
+        (entry, responder): &EntryResponder<TypeConfig>,
+        apply: impl FnOnce() -> Result<Response, E>,
+    ) -> Result<Response, E> {
         #[cfg(feature = "seeded-bugs")]
-        return self.apply_unless_early(entry.clone(), responder.is_some());
+        return self.apply_unless_early(entry, responder.is_some(), apply);
         #[cfg(not(feature = "seeded-bugs"))]
-        self.apply_entry(entry.clone(), responder.is_some())
+        self.apply_entry(entry, responder.is_some(), apply)
     }
 
-    /// The response is empty where none is awaited.
-    fn apply_entry(&self, entry: Entry, is_awaited: bool) -> Result<Response, MachineFault> {
+    /// Calls `apply` under the lock of the mark, which follows if it succeeds.
+    fn apply_entry<E: From<MachineFault>>(
+        &self,
+        entry: &Entry,
+        is_awaited: bool,
+        apply: impl FnOnce() -> Result<Response, E>,
+    ) -> Result<Response, E> {
         let mut mark = self.lock_mark();
         self.check_open()?;
-        let at = position_of(&entry);
-        let command = entry.payload.command.as_ref().map(|command| &command.0);
-        let response = match is_awaited {
-            true => self.machine.apply(at, command)?,
-            false => {
-                self.machine.apply_unheard(at, command)?;
-                Response::default()
-            }
-        };
-        self.follow(&mut mark, entry, is_awaited);
+        let response = apply()?;
+        self.follow(&mut mark, entry.clone(), is_awaited);
         Ok(response)
     }
 
@@ -573,16 +578,21 @@ impl Cell {
         let mut early = self.early.lock().expect("no panic while storing an answer");
         let next = self.mark().applied.map_or(0, |applied| applied.index() + 1);
         if entry.log_id.index() == next
-            && let Ok(response) = self.apply_entry(entry.clone(), true)
+            && let Ok(response) = self.apply_entry(entry, true, || self.apply_to_machine(entry, true))
         {
             early.insert(next, response);
         }
     }
 
     /// Applies a committed entry, or finds its answer where it was applied already.
-    fn apply_unless_early(&self, entry: Entry, is_awaited: bool) -> Result<Response, MachineFault> {
+    fn apply_unless_early<E: From<MachineFault>>(
+        &self,
+        entry: &Entry,
+        is_awaited: bool,
+        apply: impl FnOnce() -> Result<Response, E>,
+    ) -> Result<Response, E> {
         if !storage::seeded_bug::is_on("B4") {
-            return self.apply_entry(entry, is_awaited);
+            return self.apply_entry(entry, is_awaited, apply);
         }
         let mut early = self.early.lock().expect("no panic while storing an answer");
         let index = entry.log_id.index();
@@ -593,7 +603,7 @@ impl Cell {
         {
             return Ok(early.remove(&index).unwrap_or_default());
         }
-        self.apply_entry(entry, is_awaited)
+        self.apply_entry(entry, is_awaited, apply)
     }
 }
 
@@ -749,6 +759,7 @@ mod tests {
     use super::*;
     use crate::conformance::{Stores, test_env, test_transfers};
     use crate::env::Executor;
+    use crate::machine::Preparation;
     use crate::types::{Command, Payload};
 
     fn entry(index: u64) -> EntryResponder<TypeConfig> {
@@ -896,19 +907,40 @@ mod tests {
         }
     }
 
-    impl Machine for Fussy {
-        fn preparation(&self, command: &Bytes) -> Option<Preparation> {
-            let prepared = self.prepared.clone();
-            let is_due = command == "after" && self.applied.lock().unwrap().last() == Some(&3);
-            is_due.then(|| -> Preparation {
-                Box::pin(async move {
-                    prepared.fetch_add(1, Ordering::Relaxed);
-                    Ok(())
-                })
-            })
+    struct Unprepared(Arc<Fussy>, Position);
+
+    impl Deferred for Unprepared {
+        fn preparation(&self) -> Option<Preparation> {
+            let prepared = self.0.prepared.clone();
+            Some(Box::pin(async move {
+                prepared.fetch_add(1, Ordering::Relaxed);
+                Ok(())
+            }))
         }
 
-        fn apply(&self, at: Position, _: Option<&Bytes>) -> Result<Response, MachineFault> {
+        fn way(self: Box<Self>) -> Way {
+            Way::Whole(self)
+        }
+
+        fn apply(&self) -> Result<Response, MachineFault> {
+            self.0.apply(self.1, None, false)
+        }
+    }
+
+    impl Machine for Fussy {
+        fn try_apply(
+            self: Arc<Self>,
+            at: Position,
+            command: &Bytes,
+            _: bool,
+        ) -> Result<Response, NotApplied> {
+            if command == "after" && self.applied.lock().unwrap().last() == Some(&3) {
+                return Err(NotApplied::Deferred(Box::new(Unprepared(self, at))));
+            }
+            Ok(self.apply(at, None, false)?)
+        }
+
+        fn apply(&self, at: Position, _: Option<&Bytes>, _: bool) -> Result<Response, MachineFault> {
             self.applied.lock().unwrap().push(at.index);
             Ok(Response::default())
         }

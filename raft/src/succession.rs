@@ -250,7 +250,11 @@ fn apply(machine: &dyn Machine, mark: &mut Mark, entry: Entry) -> Result<(), Mac
         term: entry.log_id.committed_leader_id().term,
         index: entry.log_id.index(),
     };
-    machine.apply_unheard(at, entry.payload.command.as_ref().map(|command| &command.0))?;
+    machine.apply(
+        at,
+        entry.payload.command.as_ref().map(|command| &command.0),
+        false,
+    )?;
     mark.follow(entry);
     Ok(())
 }

@@ -10,12 +10,13 @@ use godwit_budget::Account;
 use placement::ShardId;
 use prometheus::IntCounter;
 use raft::{
-    Captured, Env, Imported, Machine, MachineFault, Position, Preparation, Release, Response, Slices,
-    SnapshotSink, SnapshotSource,
+    Captured, Deferred, Env, Imported, Machine, MachineFault, NotApplied, Position, Preparation, Release,
+    Response, SnapshotSink, SnapshotSource,
 };
 use storage::shard::{
-    ApplyError, Capture, CaptureError, CheckpointError, Export, ExportError, Import, ImportError,
-    ImportedFile, OpenShardError, Outcome, OutcomeKind, ReadError, ShardStore, SlicedEntry, keyspace,
+    Answers, ApplyError, Capture, CaptureError, CheckpointError, Entry, Export, ExportError, Import,
+    ImportError, ImportedFile, OpenShardError, Outcome, OutcomeKind, ReadError, ShardStore, SlicedEntry, Way,
+    from_memory,
 };
 
 use super::{Neighbours, OpenTransactions, Successions, work};
@@ -68,8 +69,8 @@ impl KvMachine {
         }
     }
 
-    fn prepare_copy(&self, command: &Bytes) -> Result<(), MachineFault> {
-        let Some(absorb) = self.store.absorbs(command) else {
+    fn prepare_copy(&self, entry: &Entry) -> Result<(), MachineFault> {
+        let Some(absorb) = self.store.absorbs(entry) else {
             return Ok(());
         };
         let absorbed = self.host.neighbours.stores().get(&ShardId(absorb.shard)).cloned();
@@ -92,45 +93,55 @@ impl KvMachine {
         }
     }
 
-    /// Runs each step in a turn of the shard's holder.
-    async fn finish<T: Send + 'static>(&self, mut entry: SlicedEntry<T>) -> Result<T, ApplyError> {
-        work::sliced(&self.host.env, &*self.host.holder, move |slice| entry.step(slice)).await
-    }
-
-    fn apply_to_keyspace<T>(
-        &self,
-        Position { term, index }: Position,
-        apply: impl FnOnce(storage::shard::Position) -> Result<T, ApplyError>,
-    ) -> Result<T, MachineFault> {
-        let outcomes = apply(storage::shard::Position { term, index }).map_err(apply_fault)?;
-        self.host.applied.inc();
-        self.feed.advance(self.store.revision());
-        Ok(outcomes)
-    }
-
-    /// Applies an entry with `apply`, and tells those whom it concerns.
-    fn apply_with(
+    /// Applies `entry`, which was decoded from `command`, and tells those whom it concerns.
+    fn apply_whole(
         &self,
         at: Position,
         command: Option<&Bytes>,
-        apply: impl FnOnce(storage::shard::Position) -> Result<Vec<Outcome>, ApplyError>,
-    ) -> Result<Vec<Outcome>, MachineFault> {
-        let at = storage::shard::Position {
-            term: at.term,
-            index: at.index,
-        };
+        entry: Option<&Entry>,
+        is_awaited: bool,
+    ) -> Result<Response, MachineFault> {
         let end_trace = crate::trace::applying(command, at.index);
-        self.announce(apply(at), end_trace)
+        let answers = self.store.apply_entry(in_shard(at), entry, is_awaited);
+        let answers = answers.map_err(apply_fault)?;
+        end_trace();
+        Ok(self.respond(answers, is_awaited))
     }
 
-    fn announce(
-        &self,
-        applied: Result<Vec<Outcome>, ApplyError>,
-        end_trace: impl FnOnce(),
-    ) -> Result<Vec<Outcome>, MachineFault> {
-        let outcomes = applied.map_err(apply_fault)?;
+    /// The same in slices, each in a turn of the shard's holder.
+    async fn apply_sliced(
+        self: Arc<Self>,
+        at: Position,
+        command: Bytes,
+        mut entry: SlicedEntry,
+        is_awaited: bool,
+    ) -> Result<Response, MachineFault> {
+        let end_trace = crate::trace::applying(Some(&command), at.index);
+        let answers = work::sliced(&self.host.env, &*self.host.holder, move |slice| entry.step(slice)).await;
+        let answers = answers.map_err(apply_fault)?;
         end_trace();
+        if matches!(answers, Answers::Native(_)) {
+            // A reader may wait for a lock that came and went between the slices.
+            self.had_intents.store(true, Ordering::Relaxed);
+        }
+        Ok(self.respond(answers, is_awaited))
+    }
+
+    /// Announces an applied entry. The response is its `Vec<Outcome>`, or a keyspace's [`Outcomes`].
+    fn respond(&self, answers: Answers, is_awaited: bool) -> Response {
         self.host.applied.inc();
+        match &answers {
+            Answers::Native(outcomes) => self.announce(outcomes),
+            Answers::Keyspace(_) => self.feed.advance(self.store.revision()),
+        }
+        match answers {
+            _ if !is_awaited => Response::default(),
+            Answers::Native(outcomes) => Response::new(outcomes),
+            Answers::Keyspace(applied) => Response::new(Outcomes::new(applied.into())),
+        }
+    }
+
+    fn announce(&self, outcomes: &[Outcome]) {
         self.report_intents();
         // An outcome that is remembered has an older revision than those around it.
         if let Some(newest) = outcomes.iter().map(|outcome| outcome.revision).max() {
@@ -147,13 +158,14 @@ impl KvMachine {
             self.feed.begin_anew(self.store.revision());
             self.host.neighbours.frozen();
         }
-        Ok(outcomes)
     }
-}
 
-impl Machine for KvMachine {
-    fn preparation(&self, command: &Bytes) -> Option<Preparation> {
-        if self.store.must_unfold_for(command) {
+    fn needs_preparation(&self, entry: &Entry) -> bool {
+        self.store.must_unfold_for(entry) || self.store.absorbs(entry).is_some()
+    }
+
+    fn preparation(&self, entry: &Entry) -> Option<Preparation> {
+        if self.store.must_unfold_for(entry) {
             let (store, env, successions) = (
                 self.store.clone(),
                 self.host.env.clone(),
@@ -165,59 +177,89 @@ impl Machine for KvMachine {
                 unfolded.map_err(|e| apply_fault(e.into()))
             }));
         }
-        let absorb = self.store.absorbs(command)?;
+        let absorb = self.store.absorbs(entry)?;
         Some(
             self.host
                 .neighbours
                 .preparation(&self.store, &self.host.env, absorb),
         )
     }
+}
 
-    fn prefetch(&self, command: &Bytes, is_awaited: bool) {
-        self.store.prefetch(command, is_awaited);
+/// An entry that could not be applied from memory.
+struct KvDeferred {
+    machine: Arc<KvMachine>,
+    at: Position,
+    command: Bytes,
+    entry: Entry,
+    is_awaited: bool,
+}
+
+impl Deferred for KvDeferred {
+    fn preparation(&self) -> Option<Preparation> {
+        self.machine.preparation(&self.entry)
     }
 
-    fn slices(self: Arc<Self>, at: Position, command: &Bytes, is_awaited: bool) -> Option<Slices> {
-        let (Position { term, index }, command) = (at, command.clone());
-        let position = storage::shard::Position { term, index };
-        if keyspace::is_entry(&command) {
-            let entry = self.store.sliced_commands(position, &command, is_awaited)?;
-            return Some(Box::pin(async move {
-                let applied = self.finish(entry).await;
-                let applied = self.apply_to_keyspace(at, |_| applied);
-                applied.map(|applied| Response::new(Outcomes::new(applied.into())))
-            }));
+    fn way(mut self: Box<Self>) -> raft::Way {
+        let (at, is_awaited) = (self.at, self.is_awaited);
+        match self.machine.store.way(in_shard(at), self.entry, is_awaited) {
+            Way::Whole(entry) => {
+                self.entry = entry;
+                raft::Way::Whole(self)
+            }
+            Way::Sliced(entry) => raft::Way::Sliced(Box::pin(self.machine.apply_sliced(
+                at,
+                self.command,
+                entry,
+                is_awaited,
+            ))),
         }
-        let entry = self.store.sliced(position, &command, is_awaited)?;
-        Some(Box::pin(async move {
-            let end_trace = crate::trace::applying(Some(&command), index);
-            let outcomes = self.finish(entry).await;
-            // A reader may wait for a lock that came and went between the slices.
-            self.had_intents.store(true, Ordering::Relaxed);
-            self.announce(outcomes, end_trace).map(Response::new)
-        }))
     }
 
-    /// Answers with the batch's `Vec<Outcome>`, or a keyspace's `Outcomes`.
-    fn apply(&self, at: Position, command: Option<&Bytes>) -> Result<Response, MachineFault> {
-        if let Some(entry) = command.filter(|command| keyspace::is_entry(command)) {
-            return self
-                .apply_to_keyspace(at, |at| self.store.apply_commands(at, entry))
-                .map(|applied| Response::new(Outcomes::new(applied.into())));
-        }
-        let outcomes = self.apply_with(at, command, |at| self.store.apply(at, command))?;
-        Ok(Response::new(outcomes))
+    fn prefetch(&self) {
+        self.machine.store.prefetch(&self.entry, self.is_awaited);
     }
 
-    fn apply_unheard(&self, at: Position, command: Option<&Bytes>) -> Result<(), MachineFault> {
-        if let Some(entry) = command.filter(|command| keyspace::is_entry(command)) {
-            return self.apply_to_keyspace(at, |at| self.store.replay_commands(at, entry));
+    fn apply(&self) -> Result<Response, MachineFault> {
+        self.machine
+            .apply_whole(self.at, Some(&self.command), Some(&self.entry), self.is_awaited)
+    }
+}
+
+impl Machine for KvMachine {
+    fn apply(
+        &self,
+        at: Position,
+        command: Option<&Bytes>,
+        is_awaited: bool,
+    ) -> Result<Response, MachineFault> {
+        let entry = command.map(decode).transpose()?;
+        if let Some(entry) = entry.as_ref().filter(|_| self.is_copy) {
+            self.prepare_copy(entry)?;
         }
-        if let Some(command) = command.filter(|_| self.is_copy) {
-            self.prepare_copy(command)?;
+        self.apply_whole(at, command, entry.as_ref(), is_awaited)
+    }
+
+    fn try_apply(
+        self: Arc<Self>,
+        at: Position,
+        command: &Bytes,
+        is_awaited: bool,
+    ) -> Result<Response, NotApplied> {
+        let entry = decode(command)?;
+        if !self.needs_preparation(&entry)
+            && let Some(response) =
+                from_memory(|| self.apply_whole(at, Some(command), Some(&entry), is_awaited))
+        {
+            return Ok(response?);
         }
-        let outcomes = self.apply_with(at, command, |at| self.store.apply_unheard(at, command));
-        outcomes.map(drop)
+        Err(NotApplied::Deferred(Box::new(KvDeferred {
+            machine: self,
+            at,
+            command: command.clone(),
+            entry,
+            is_awaited,
+        })))
     }
 
     fn mark(&self) -> Option<Bytes> {
@@ -332,6 +374,14 @@ impl SnapshotSink for KvSink {
         let file = self.0.finish().map_err(import_fault)?;
         Ok(Imported(Box::new(file)))
     }
+}
+
+fn in_shard(Position { term, index }: Position) -> storage::shard::Position {
+    storage::shard::Position { term, index }
+}
+
+fn decode(command: &Bytes) -> Result<Entry, MachineFault> {
+    Entry::decode(command).map_err(|error| apply_fault(error.into()))
 }
 
 fn apply_fault(error: ApplyError) -> MachineFault {

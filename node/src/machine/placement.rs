@@ -143,7 +143,12 @@ impl PlacementMachine {
 
 impl Machine for PlacementMachine {
     /// Answers with a [`placement::Response`].
-    fn apply(&self, at: Position, command: Option<&Bytes>) -> Result<Response, MachineFault> {
+    fn apply(
+        &self,
+        at: Position,
+        command: Option<&Bytes>,
+        _is_awaited: bool,
+    ) -> Result<Response, MachineFault> {
         let Some(command) = command else {
             return Ok(Response::default());
         };

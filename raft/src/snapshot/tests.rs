@@ -130,7 +130,7 @@ pub(super) fn filling() -> Bytes {
 pub(super) fn outgoing(stores: &Stores, term: u64, script: Vec<Far>) -> Outgoing {
     let (shard, applied) = (stores.shard(), Some(LogId::new(LeaderId::new(term, 2), 0)));
     shard
-        .apply(Position { term, index: 0 }, Some(&filling()))
+        .apply(Position { term, index: 0 }, Some(&filling()), true)
         .unwrap();
     shard
         .capture(

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::proto::{self, compare_and_set, mutation};
 use prost::Message;
 use storage::shard::command::{Expectation, Operation};
-use storage::shard::{decode_batch, encode_batch, encoded_mutations};
+use storage::shard::{Entry, encode_batch, encoded_mutations};
 
 fn through(op: mutation::Op) -> storage::shard::command::Mutation {
     let sent = proto::Mutation {
@@ -23,9 +23,9 @@ fn through(op: mutation::Op) -> storage::shard::command::Mutation {
     let payload = encode_batch(99, [encoded.clone()]);
     // What traces is in the log as it was sent, and means nothing to the state.
     assert_eq!(encoded_mutations(&payload).unwrap(), [encoded]);
-    let batch = decode_batch(payload).unwrap();
-    assert_eq!(batch.stamped_ms, 99);
-    let read = batch.mutations.into_iter().next().unwrap().unwrap();
+    let entry = Entry::decode(&payload).unwrap();
+    assert_eq!(entry.stamped_ms, 99);
+    let read = entry.mutations()[0].clone().unwrap();
     assert_eq!(
         (read.session, read.sequence, read.low_water, read.r#gen),
         (1, 2, 3, 4)

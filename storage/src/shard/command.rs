@@ -14,17 +14,13 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::erasure::Erase;
 use super::intents::Step;
-use super::limits::{Limits, LimitsEntry};
 use super::record::{
     BatchBody, EndedLeasesBody, Kind, MergeBody, ScrubBody, SplitBody, UnsealError, kind_of, seal, unseal,
 };
 use super::reshard::merge::MergeStep;
 use super::reshard::split::Split;
 use super::rules::Rules;
-use super::ttl::Stamp;
-use super::upkeep::Upkeep;
 
 /// A change to a shard's data. Applied at most once for each (session, sequence).
 #[derive(Clone, PartialEq, Message)]
@@ -374,38 +370,6 @@ pub struct Scan {
     pub revision: u64,
 }
 
-/// A decoded log payload.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Batch {
-    /// The leader's time when it proposed the batch, in milliseconds. Drives session expiry and
-    /// retention.
-    pub stamped_ms: u64,
-    /// The mutations in order; `None`: bytes that are not a mutation, which will be refused.
-    pub mutations: Vec<Option<Mutation>>,
-    /// Leases that the leader saw come to their end. An entry has these or mutations.
-    pub ended_leases: Vec<EndedLease>,
-    /// The shard is split. Such an entry has nothing else.
-    pub split: Option<Split>,
-    /// A step of a merge. An entry has this alone.
-    pub merge: Option<MergeStep>,
-    /// The shard's group was begun anew from one replica. An entry has this alone.
-    pub new_group: Option<NewGroup>,
-    /// The replicas are to be compared here, by this id. An entry has this alone.
-    pub scrub: Option<u64>,
-    /// An upkeep entry has this alone.
-    pub upkeep: Option<Upkeep>,
-    /// An erasure's entry has this alone.
-    pub erase: Option<Erase>,
-    /// The shard's limits from here on. An entry has these alone.
-    pub limits: Option<Limits>,
-    /// See [`encode_step_batch`].
-    pub enables_steps: bool,
-    /// The rules that the entry turns on.
-    pub rules: Rules,
-    /// Absent before [`Rules::V7`].
-    pub stamp: Option<Stamp>,
-}
-
 /// The first entry of a group that was begun anew from what one replica had.
 ///
 /// What the old group had beyond that is lost, and its revisions may have been seen: none of them may come again with
@@ -455,7 +419,7 @@ pub fn encode_step_batch(stamped_ms: u64, mutations: impl IntoIterator<Item = By
     Rules::V5.encode_batch(stamped_ms, mutations)
 }
 
-fn batch_kind(payload: &Bytes) -> Option<Kind> {
+pub(super) fn batch_kind(payload: &Bytes) -> Option<Kind> {
     [Kind::Batch, Kind::StepBatch]
         .into_iter()
         .find(|kind| kind_of(payload) == Some(*kind as u8))
@@ -498,90 +462,6 @@ pub fn encode_scrub(stamped_ms: u64, id: u64) -> Bytes {
     seal(Kind::Scrub, b"", &ScrubBody { stamped_ms, id })
 }
 
-/// Whether a log payload has a step of a merge. Looks at its kind alone.
-pub(crate) fn is_merge_step(payload: &Bytes) -> bool {
-    kind_of(payload) == Some(Kind::Merge as u8)
-}
-
-/// The batch in a log payload.
-pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
-    let kind = kind_of(&payload);
-    if kind == Some(Kind::EndedLeases as u8) {
-        let body: EndedLeasesBody = unseal(Kind::EndedLeases, b"", payload)?;
-        return Ok(Batch {
-            ended_leases: body.ended,
-            ..Batch::empty(body.stamped_ms)
-        });
-    }
-    if kind == Some(Kind::Split as u8) {
-        let body: SplitBody = unseal(Kind::Split, b"", payload)?;
-        return Ok(Batch {
-            split: Some(body.split),
-            ..Batch::empty(body.stamped_ms)
-        });
-    }
-    if kind == Some(Kind::Merge as u8) {
-        let body: MergeBody = unseal(Kind::Merge, b"", payload)?;
-        let unknown = || UnsealError::Malformed("a merge without a known step".to_owned());
-        return Ok(Batch {
-            merge: Some(body.step.ok_or_else(unknown)?),
-            ..Batch::empty(body.stamped_ms)
-        });
-    }
-    if kind == Some(Kind::NewGroup as u8) {
-        let new_group: NewGroup = unseal(Kind::NewGroup, b"", payload)?;
-        return Ok(Batch {
-            new_group: Some(new_group),
-            ..Batch::empty(new_group.stamped_ms)
-        });
-    }
-    if kind == Some(Kind::Upkeep as u8) {
-        let upkeep: Upkeep = unseal(Kind::Upkeep, b"", payload)?;
-        let mut batch = Batch::empty(upkeep.stamped_ms);
-        batch.upkeep = Some(upkeep);
-        return Ok(batch);
-    }
-    if kind == Some(Kind::Erase as u8) {
-        let erase: Erase = unseal(Kind::Erase, b"", payload)?;
-        let mut batch = Batch::empty(erase.stamped_ms);
-        batch.erase = Some(erase);
-        return Ok(batch);
-    }
-    if kind == Some(Kind::Limits as u8) {
-        let entry: LimitsEntry = unseal(Kind::Limits, b"", payload)?;
-        let mut batch = Batch::empty(entry.stamped_ms);
-        batch.limits = Some(Limits::from(&entry.limits));
-        return Ok(batch);
-    }
-    if kind == Some(Kind::Scrub as u8) {
-        let body: ScrubBody = unseal(Kind::Scrub, b"", payload)?;
-        return Ok(Batch {
-            scrub: Some(body.id),
-            ..Batch::empty(body.stamped_ms)
-        });
-    }
-    let kind = batch_kind(&payload).unwrap_or(Kind::Batch);
-    let body: BatchBody = unseal(kind, b"", payload)?;
-    let decode = |encoded: Bytes| {
-        let mut mutation = Mutation::decode(encoded).ok()?;
-        if let (None, Some(operation)) = (&body.stamp, &mut mutation.operation) {
-            operation.clear_ttls_and_adds();
-            mutation.entity = None;
-        }
-        if body.rules < Rules::V9 as i32 && mutation.needs_appends() {
-            mutation.clear_appends();
-        }
-        Some(mutation)
-    };
-    Ok(Batch {
-        mutations: body.mutations.into_iter().map(decode).collect(),
-        enables_steps: kind == Kind::StepBatch,
-        rules: Rules::decode(body.rules)?,
-        stamp: body.stamp,
-        ..Batch::empty(body.stamped_ms)
-    })
-}
-
 /// The encoded mutations in a log payload, as clients sent them; none in a payload of another kind.
 ///
 /// # Errors
@@ -593,29 +473,10 @@ pub fn encoded_mutations(payload: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
     }
 }
 
-impl Batch {
-    pub(super) fn empty(stamped_ms: u64) -> Batch {
-        Batch {
-            stamped_ms,
-            mutations: Vec::new(),
-            ended_leases: Vec::new(),
-            split: None,
-            merge: None,
-            new_group: None,
-            scrub: None,
-            upkeep: None,
-            erase: None,
-            limits: None,
-            enables_steps: false,
-            rules: Rules::V5,
-            stamp: None,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shard::{Body, Entry};
 
     fn mutation(operation: Operation) -> Mutation {
         Mutation {
@@ -771,9 +632,9 @@ mod tests {
         let ended = vec![EndedLease { id: 5, renewals: 2 }];
         let payload = encode_ended_leases(12, ended.clone());
         assert_eq!(payload[1], 6);
-        let batch = decode_batch(payload).unwrap();
-        assert_eq!((batch.stamped_ms, batch.mutations.len()), (12, 0));
-        assert_eq!(batch.ended_leases, ended);
+        let entry = Entry::decode(&payload).unwrap();
+        assert_eq!((entry.stamped_ms, entry.mutations().len()), (12, 0));
+        assert_eq!(entry.body, Body::EndedLeases(ended));
     }
 
     #[test]
@@ -785,9 +646,9 @@ mod tests {
         };
         let payload = encode_new_group(new_group);
         assert_eq!(payload[1], 16);
-        let batch = decode_batch(payload).unwrap();
-        assert_eq!((batch.stamped_ms, batch.mutations.len()), (12, 0));
-        assert_eq!(batch.new_group, Some(new_group));
+        let entry = Entry::decode(&payload).unwrap();
+        assert_eq!((entry.stamped_ms, entry.mutations().len()), (12, 0));
+        assert_eq!(entry.body, Body::NewGroup(new_group));
     }
 
     #[test]
@@ -798,9 +659,9 @@ mod tests {
             Bytes::from_static(b"\xff\xff"),
             Bytes::new(),
         ];
-        let batch = decode_batch(encode_batch(12, encoded)).unwrap();
-        assert_eq!(batch.stamped_ms, 12);
-        assert_eq!(batch.mutations, vec![Some(open), None, Some(Mutation::default())]);
+        let entry = Entry::decode(&encode_batch(12, encoded)).unwrap();
+        assert_eq!(entry.stamped_ms, 12);
+        assert_eq!(entry.mutations(), [Some(open), None, Some(Mutation::default())]);
     }
 
     #[test]
@@ -809,7 +670,7 @@ mod tests {
         let altered = |at: usize, to: u8| {
             let mut bytes = payload.to_vec();
             bytes[at] = to;
-            decode_batch(bytes.into()).unwrap_err().0
+            Entry::decode(&bytes.into()).unwrap_err().0
         };
         assert_eq!(altered(0, 2), UnsealError::UnknownFormat { found: 2 });
         assert_eq!(

@@ -11,20 +11,22 @@
 //!   stamp, made monotone; limits are part of the state and travel with it;
 //! - nothing that a command brings panics: it is refused, equally on every replica.
 //!
-//! Values that lie in the file are not part of the state in memory. `apply_batch` gets those that the
+//! Values that lie in the file are not part of the state in memory. `apply_whole` gets those that the
 //! batch compares as `StoredValues`, and leaves out those that it answers with (see `values`).
 
 use bytes::Bytes;
 
 use super::bounds;
 use super::command::{
-    Action, Batch, Compact, CompareAndSet, Delete, EndedLease, Expectation, GrantLease, KeepLease, Mutation,
+    Action, Compact, CompareAndSet, Delete, EndedLease, Expectation, GrantLease, KeepLease, Mutation,
     NewGroup, Operation, Put, RevokeLease, Transaction,
 };
 use super::copy_on_write::CopyOnWrite;
 use super::entity::EntityWrite;
+use super::entry::{Body, Entry};
 use super::erasure::ErasureMark;
 use super::fingerprint::Fingerprint;
+use super::inputs::Inputs;
 use super::intents::{Intents, Step, StepOutcome};
 use super::lease::Leases;
 use super::limits::Limits;
@@ -266,39 +268,40 @@ impl Change<'_> {
     }
 }
 
-/// Applies one entry: a batch, at its position in the log. The outcomes are the mutations', in order, or one for the leases
-/// that it ends, or one for a split or a step of a merge. What an accepted split parts, what is absorbed, and the values of
-/// the pairs in the outcomes are its caller's affair, who knows where the rows lie.
-pub(crate) fn apply_batch(
+/// Applies one entry, at its position in the log. The outcomes are the mutations', in order, or one for the
+/// leases that it ends, or one for a split or a step of a merge. What an accepted split parts, what is
+/// absorbed, a keyspace's commands and the values of the pairs in the outcomes are its caller's affair, who
+/// knows where the rows lie.
+pub(super) fn apply_whole(
     state: &mut State,
     at: Position,
-    batch: &Batch,
-    stored: &StoredValues,
+    entry: &Entry,
+    inputs: &mut Inputs,
     mut results: Results,
 ) -> Vec<Outcome> {
-    if state.is_frozen && !state.is_thawed_by(batch) {
-        return state.stay_frozen(at, batch);
+    if state.is_frozen && !state.is_thawed_by(entry) {
+        return state.stay_frozen(at, entry);
     }
-    begin_batch(state, at, batch);
-    let apply = |mutation: &Option<Mutation>| state.answer(mutation.as_ref(), stored, &mut results);
-    let mut outcomes: Vec<Outcome> = batch.mutations.iter().map(apply).collect();
-    if !batch.ended_leases.is_empty() {
-        outcomes.push(state.end_leases(&batch.ended_leases));
+    begin_entry(state, at, entry);
+    let apply = |mutation: &Option<Mutation>| state.answer(mutation.as_ref(), inputs, &mut results);
+    let mut outcomes: Vec<Outcome> = entry.mutations().iter().map(apply).collect();
+    if !entry.ended_leases().is_empty() {
+        outcomes.push(state.end_leases(entry.ended_leases(), inputs));
     }
-    finish_batch(state, at, batch, &mut outcomes);
+    finish_entry(state, at, entry, &mut outcomes);
     outcomes
 }
 
 /// What an entry does before its mutations.
-pub(super) fn begin_batch(state: &mut State, at: Position, batch: &Batch) {
-    state.rules = state.rules.max(batch.rules);
-    let kept = state.note_batch(batch, at.term);
+pub(super) fn begin_entry(state: &mut State, at: Position, entry: &Entry) {
+    state.rules = state.rules.max(entry.rules);
+    let kept = state.note_entry(entry, at.term);
     if state.rules >= Rules::V6 {
         state
             .retention
-            .resume(state.clock_ms, batch.stamped_ms, state.revision);
+            .resume(state.clock_ms, entry.stamped_ms, state.revision);
     }
-    state.clock_ms = state.clock_ms.max(batch.stamped_ms);
+    state.clock_ms = state.clock_ms.max(entry.stamped_ms);
     if seeded_bug::is_on("B26") {
         // Seeded bug B26: each replica takes the time from its own clock, not from the entry.
         let local = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
@@ -312,49 +315,47 @@ pub(super) fn begin_batch(state: &mut State, at: Position, batch: &Batch) {
     state
         .sessions
         .expire_evicted(state.clock_ms, state.limits.evictable_idle_ms);
-    if let Some(limits) = batch.limits {
-        state.change_limits(limits);
-    }
-    if let Some(upkeep) = &batch.upkeep {
-        state.apply_upkeep(upkeep);
+    match &entry.body {
+        Body::Limits(limits) => state.change_limits(*limits),
+        Body::Upkeep(upkeep) => state.apply_upkeep(upkeep),
+        _ => {}
     }
     if let Some(revision) = kept {
         state.retention.keep(revision, state.clock_ms, state.revision);
     }
-    if let Some(stamp) = &batch.stamp {
+    if let Some(stamp) = entry.stamp() {
         state.apply_stamp(stamp, at.term);
         state.map_version_min = state.map_version_min.max(stamp.map_version_min);
     }
     let now_ms = state.request_clock_ms();
     state.request_ids.expire(now_ms);
-    state.intents.is_enabled |= batch.enables_steps;
+    state.intents.is_enabled |= matches!(&entry.body, Body::Mutations(batch) if batch.enables_steps);
     let is_outdated = |mutation: &Mutation| (1..state.range.r#gen).contains(&mutation.r#gen);
-    if batch.mutations.iter().flatten().any(is_outdated) {
+    if entry.mutations().iter().flatten().any(is_outdated) {
         state.last_outdated_entry = at.index;
     }
 }
 
 /// What an entry does after its mutations and the ends of its leases.
-pub(super) fn finish_batch(state: &mut State, at: Position, batch: &Batch, outcomes: &mut Vec<Outcome>) {
-    if batch.stamp.is_some_and(|stamp| stamp.expires_keys) {
-        let any = state.expire_keys();
-        outcomes.push(state.executed(done(any)));
-    }
-    if let Some(erase) = &batch.erase {
-        state.apply_erase(erase);
-        outcomes.push(state.executed(done(false)));
-    }
-    if let Some(split) = &batch.split {
-        outcomes.push(match state.check_split(split) {
+pub(super) fn finish_entry(state: &mut State, at: Position, entry: &Entry, outcomes: &mut Vec<Outcome>) {
+    match &entry.body {
+        Body::Mutations(batch) => {
+            if batch.stamp.is_some_and(|stamp| stamp.expires_keys) {
+                let any = state.expire_keys();
+                outcomes.push(state.executed(done(any)));
+            }
+        }
+        Body::Erase(erase) => {
+            state.apply_erase(erase);
+            outcomes.push(state.executed(done(false)));
+        }
+        Body::Split(split) => outcomes.push(match state.check_split(split) {
             Ok(()) => state.executed(OutcomeKind::Split),
             Err(refusal) => state.refused(refusal),
-        });
-    }
-    if let Some(step) = &batch.merge {
-        outcomes.push(state.merge_step(step));
-    }
-    if let Some(new_group) = &batch.new_group {
-        outcomes.push(state.begin_group(new_group));
+        }),
+        Body::Merge(step) => outcomes.push(state.merge_step(step)),
+        Body::NewGroup(new_group) => outcomes.push(state.begin_group(new_group)),
+        Body::Keyspace(_) | Body::EndedLeases(_) | Body::Scrub(_) | Body::Upkeep(_) | Body::Limits(_) => {}
     }
     state.expire_history();
     state.applied = Some(at);
@@ -425,18 +426,18 @@ impl State {
     pub(super) fn answer(
         &mut self,
         mutation: Option<&Mutation>,
-        stored: &StoredValues,
+        inputs: &mut Inputs,
         results: &mut Results,
     ) -> Outcome {
         let Some(mutation) = mutation else {
             return self.refused(Refusal::Invalid);
         };
-        let mut outcome = self.apply_mutation(mutation, stored, *results);
+        let mut outcome = self.apply_mutation(mutation, inputs, *results);
         results.charge(&mut outcome);
         outcome
     }
 
-    fn apply_mutation(&mut self, mutation: &Mutation, stored: &StoredValues, results: Results) -> Outcome {
+    fn apply_mutation(&mut self, mutation: &Mutation, inputs: &mut Inputs, results: Results) -> Outcome {
         match self.admit(mutation) {
             Err(refusal) => self.refused(refusal),
             Ok(Admission::Replay(remembered)) => replay(remembered),
@@ -451,8 +452,8 @@ impl State {
             Ok(Admission::Execute(change)) => {
                 let before = self.revision;
                 let kind = match &mutation.entity {
-                    Some(entity) => self.execute_in_entity(entity, &change, stored, results),
-                    None => self.execute(&change, stored, results),
+                    Some(entity) => self.execute_in_entity(entity, &change, inputs, results),
+                    None => self.execute(&change, inputs, results),
                 };
                 let append_number = self.append(change.list_taken(&kind), before);
                 self.remember(mutation, &kind, append_number);
@@ -617,7 +618,7 @@ impl State {
         &self,
         entity: &EntityWrite,
         change: &Change<'_>,
-        stored: &StoredValues,
+        inputs: &Inputs,
     ) -> Result<Option<Unpacked>, OutcomeKind> {
         if !entity
             .markers
@@ -637,32 +638,32 @@ impl State {
                     kind: Some(super::intents::StepKind::Commit(commit)),
                     ..
                 }),
-            ) => self.unpack(staged, &entity.owner, &commit.part, stored).map(Some),
+            ) => self.unpack(staged, &entity.owner, &commit.part, inputs).map(Some),
             (Some(_), _) => Err(OutcomeKind::Refused(Refusal::Invalid)),
         }
     }
 
     /// Whether the mutation is a commit that will write its staged keys. It changes only what its answer will anyway.
-    pub(super) fn will_unpack(&mut self, mutation: &Mutation, stored: &StoredValues) -> bool {
+    pub(super) fn will_unpack(&mut self, mutation: &Mutation, inputs: &Inputs) -> bool {
         let (Some(entity), Ok(Admission::Execute(change))) = (&mutation.entity, self.admit(mutation)) else {
             return false;
         };
-        matches!(self.check_entity(entity, &change, stored), Ok(Some(_)))
-            && matches!(change, Change::Step(step) if self.will_commit(step, stored))
+        matches!(self.check_entity(entity, &change, inputs), Ok(Some(_)))
+            && matches!(change, Change::Step(step) if self.will_commit(step, inputs))
     }
 
     fn execute_in_entity(
         &mut self,
         entity: &EntityWrite,
         change: &Change<'_>,
-        stored: &StoredValues,
+        inputs: &mut Inputs,
         results: Results,
     ) -> OutcomeKind {
-        let unpacked = match self.check_entity(entity, change, stored) {
+        let unpacked = match self.check_entity(entity, change, inputs) {
             Ok(unpacked) => unpacked,
             Err(outcome) => return outcome,
         };
-        let outcome = self.execute(change, stored, results);
+        let outcome = self.execute(change, inputs, results);
         if let OutcomeKind::Transacted { .. } = outcome {
             if let Some(unpacked) = unpacked {
                 self.write_unpacked(unpacked);
@@ -674,10 +675,10 @@ impl State {
         outcome
     }
 
-    fn execute(&mut self, change: &Change<'_>, stored: &StoredValues, results: Results) -> OutcomeKind {
+    fn execute(&mut self, change: &Change<'_>, inputs: &mut Inputs, results: Results) -> OutcomeKind {
         match change {
             Change::Put(put) => {
-                let put = match self.with_sum(put, stored) {
+                let put = match self.with_sum(put, &inputs.stored) {
                     Ok(put) => put,
                     Err(refusal) => return OutcomeKind::Refused(refusal),
                 };
@@ -691,8 +692,8 @@ impl State {
                 let existed = self.remove(&delete.key);
                 OutcomeKind::Applied { existed, previous }
             }
-            Change::Transaction(transaction) => self.transact(transaction, stored, results),
-            Change::Step(step) => self.apply_step(step, stored).unwrap_or_else(OutcomeKind::Refused),
+            Change::Transaction(transaction) => self.transact(transaction, inputs, results),
+            Change::Step(step) => self.apply_step(step, inputs).unwrap_or_else(OutcomeKind::Refused),
             Change::GrantLease(grant, owner) => match self.leases.grant(grant, owner, &self.range) {
                 true => done(false),
                 false => OutcomeKind::CasFailed {
@@ -701,7 +702,7 @@ impl State {
                 },
             },
             Change::KeepLease(keep) => done(self.leases.renew(keep.lease)),
-            Change::RevokeLease(revoke) => done(self.end_lease(revoke.lease, None)),
+            Change::RevokeLease(revoke) => done(self.end_lease(revoke.lease, None, inputs)),
             Change::SkipRevisions(skip) => {
                 self.revision = self.revision.max(skip.revision);
                 self.retention.forget(skip.revision);
@@ -713,7 +714,7 @@ impl State {
                 done(false)
             }
             Change::CompareAndSet(swap, expect) => {
-                if !self.holds(&swap.key, expect, stored) {
+                if !self.holds(&swap.key, expect, &inputs.stored) {
                     let current = self.pair(&swap.key);
                     let existed = current.is_some();
                     return OutcomeKind::CasFailed { existed, current };
@@ -828,10 +829,10 @@ impl State {
     }
 
     /// Ends the leases that have not been renewed since their leader saw them end.
-    fn end_leases(&mut self, ended: &[EndedLease]) -> Outcome {
+    fn end_leases(&mut self, ended: &[EndedLease], inputs: &mut Inputs) -> Outcome {
         let mut any = false;
         for EndedLease { id, renewals } in ended {
-            any |= self.expire_lease(*id, *renewals);
+            any |= self.expire_lease(*id, *renewals, inputs);
         }
         self.executed(done(any))
     }
@@ -853,10 +854,10 @@ impl State {
     }
 
     /// Ends a lease: all keys that hang on it go at one revision. False if it goes on.
-    pub(super) fn end_lease(&mut self, id: u64, renewals: Option<u64>) -> bool {
-        if self.keys.lists.get(&Target::Lease(id)).is_some() {
+    pub(super) fn end_lease(&mut self, id: u64, renewals: Option<u64>, inputs: &mut Inputs) -> bool {
+        if inputs.list(&Target::Lease(id)).is_some() {
             let has_ended = self.leases.end_listed(id, renewals);
-            if has_ended && let Some(list) = self.keys.lists.take(&Target::Lease(id)) {
+            if has_ended && let Some(list) = inputs.take_list(&Target::Lease(id)) {
                 self.delete_listed(list, std::iter::repeat(self.revision + 1), 0);
             }
             return has_ended;

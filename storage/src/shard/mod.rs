@@ -6,6 +6,7 @@
 //! from there.
 //!
 //! - [`command`]: what an entry of a shard's log carries, as bytes.
+//! - [`Entry`]: the same, decoded. `apply` chooses its [`Way`], whole or in slices.
 //! - [`admission`]: the limits that a leader checks before it proposes.
 //! - [`machine`]: `apply`, pure: mutations, revisions, range checks. Sessions make a retried
 //!   mutation apply once.
@@ -33,6 +34,7 @@
 
 pub mod admission;
 mod append;
+mod apply;
 mod bounds;
 mod cached;
 pub mod checkpoint;
@@ -41,6 +43,7 @@ mod confine;
 mod copy;
 mod copy_on_write;
 mod entity;
+mod entry;
 mod erasure;
 mod evicted;
 mod extent;
@@ -48,6 +51,7 @@ mod file;
 mod fingerprint;
 mod folder;
 mod idle;
+mod inputs;
 pub mod intents;
 pub mod keyspace;
 mod lease;
@@ -76,14 +80,16 @@ mod upkeep;
 mod validate;
 
 pub use append::Append;
+pub use apply::{Answers, Way};
 pub use cached::from_memory;
 pub use checkpoint::{Capture, CaptureError, CheckpointError, CheckpointReport};
 pub use command::{
-    Batch, DecodeError, EndedLease, NewGroup, decode_batch, encode_batch, encode_ended_leases,
-    encode_merge_step, encode_new_group, encode_scrub, encode_split, encode_step_batch, encoded_mutations,
+    DecodeError, EndedLease, NewGroup, encode_batch, encode_ended_leases, encode_merge_step,
+    encode_new_group, encode_scrub, encode_split, encode_step_batch, encoded_mutations,
 };
 pub use confine::LeaseUse;
 pub use entity::EntityWrite;
+pub use entry::{Body, Commands, Entry, Mutations};
 pub use erasure::{Erase, Residue, TtlSearch};
 pub use file::OpenShardError;
 pub use lease::LeaseState;

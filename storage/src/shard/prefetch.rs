@@ -6,33 +6,33 @@
 
 use bytes::Bytes;
 
-use super::command::{Act, Action, Batch, KeyRun, Operation, decode_batch};
+use super::command::{Act, Action, KeyRun, Operation};
+use super::entry::{Body, Entry};
+use super::inputs::Inputs;
 use super::machine::State;
 use super::mvcc::folded::Fetched;
 use super::mvcc::listed::Target;
 use super::mvcc::read::{Located, ReadError};
 use super::store::{Inner, ShardStore};
-use super::{bounds, cached, keyspace};
+use super::{bounds, cached};
 
 impl ShardStore {
     /// Reads what the next entry needs, after [`from_memory`](super::from_memory) has refused it. Errors are left for
     /// the entry to meet.
-    pub fn prefetch(&self, payload: &Bytes, is_awaited: bool) {
-        if keyspace::is_entry(payload) {
-            return self.prefetch_commands(payload);
+    pub fn prefetch(&self, entry: &Entry, is_awaited: bool) {
+        if let Body::Keyspace(batch) = &entry.body {
+            return drop(self.cache_compared(&batch.commands));
         }
-        let (Ok(batch), mut fetched) = (decode_batch(payload.clone()), Fetched::default()) else {
-            return;
-        };
-        if self.read_compared(&batch, &mut fetched).is_ok() && is_awaited {
-            drop(self.cache_results(&batch, &mut fetched));
+        let (mut inputs, mut fetched) = (Inputs::default(), Fetched::default());
+        if self.read_compared(entry, &mut inputs, &mut fetched).is_ok() && is_awaited {
+            drop(self.cache_results(entry, &mut fetched));
         }
         *self.shared.fetched() = fetched;
     }
 
-    /// Brings the values that the batch may return into the row cache.
-    pub(super) fn cache_results(&self, batch: &Batch, fetched: &mut Fetched) -> Result<(), ReadError> {
-        let returned = Vec::from_iter(batch.operations().flat_map(returned));
+    /// Brings the values that the entry may return into the row cache.
+    pub(super) fn cache_results(&self, entry: &Entry, fetched: &mut Fetched) -> Result<(), ReadError> {
+        let returned = Vec::from_iter(entry.operations().flat_map(returned));
         // A frozen shard executes nothing, so its entries are never sliced.
         if returned.is_empty() || self.is_frozen() {
             return Ok(());
@@ -94,15 +94,6 @@ pub(super) fn acts_of(operation: &Operation) -> impl Iterator<Item = &Act> {
         .filter_map(|action| action.act.as_ref())
 }
 
-impl Batch {
-    pub(super) fn operations(&self) -> impl Iterator<Item = &Operation> {
-        self.mutations
-            .iter()
-            .flatten()
-            .filter_map(|it| it.operation.as_ref())
-    }
-}
-
 impl Inner {
     fn locate_all(&self, returned: &Returned<'_>) -> Vec<Located> {
         let keys = &self.state.keys;
@@ -124,10 +115,10 @@ impl Inner {
 }
 
 impl State {
-    /// Looks up every key that the batch may read or write, so that a folded index notes those that it lacks.
-    pub(super) fn touch_keys(&self, batch: &Batch) {
-        for entity in batch
-            .mutations
+    /// Looks up every key that the entry may read or write, so that a folded index notes those that it lacks.
+    pub(super) fn touch_keys(&self, entry: &Entry, inputs: &Inputs) {
+        for entity in entry
+            .mutations()
             .iter()
             .flatten()
             .filter_map(|it| it.entity.as_ref())
@@ -136,29 +127,29 @@ impl State {
             if let Some(staged) = &entity.staged {
                 staged.keys().for_each(|chunk| self.touch(&chunk));
             }
-            if entity.staged.is_some() && self.keys.lists.decoded.is_none() {
+            if entity.staged.is_some() && inputs.staged.is_none() {
                 let [start, end] = [0, 1].map(|byte| Bytes::from([&entity.owner, &[byte][..]].concat()));
                 self.touch_range(&KeyRun { start, end }, usize::MAX);
             }
         }
-        batch
+        entry
             .operations()
-            .for_each(|operation| self.touch_operation(operation));
-        batch
-            .ended_leases
+            .for_each(|operation| self.touch_operation(operation, inputs));
+        entry
+            .ended_leases()
             .iter()
-            .for_each(|ended| self.touch_lease(ended.id));
-        for stamp in batch.stamp.iter().filter(|stamp| stamp.expires_keys) {
+            .for_each(|ended| self.touch_lease(ended.id, inputs));
+        if let Some(stamp) = entry.stamp().filter(|stamp| stamp.expires_keys) {
             self.keys_expiring_at(stamp).for_each(|key| self.touch(key));
         }
     }
 
-    fn touch_operation(&self, operation: &Operation) {
+    fn touch_operation(&self, operation: &Operation, inputs: &Inputs) {
         match operation {
             Operation::Put(put) => self.touch(&put.key),
             Operation::Delete(delete) => self.touch(&delete.key),
             Operation::CompareAndSet(swap) => self.touch(&swap.key),
-            Operation::RevokeLease(revoke) => self.touch_lease(revoke.lease),
+            Operation::RevokeLease(revoke) => self.touch_lease(revoke.lease, inputs),
             Operation::Transaction(transaction) => {
                 transaction.compares.iter().for_each(|it| self.touch(&it.key));
             }
@@ -166,9 +157,9 @@ impl State {
                 let prepared = self.intents.parts().get(&step.id).into_iter();
                 prepared
                     .flat_map(|part| part.acts())
-                    .for_each(|act| self.touch_prepared(act));
+                    .for_each(|act| self.touch_prepared(act, inputs));
                 self.leases_ended_by(operation)
-                    .for_each(|lease| self.touch_lease(lease));
+                    .for_each(|lease| self.touch_lease(lease, inputs));
             }
             Operation::OpenSession(_)
             | Operation::Compact(_)
@@ -176,25 +167,25 @@ impl State {
             | Operation::GrantLease(_)
             | Operation::KeepLease(_) => {}
         }
-        acts_of(operation).for_each(|act| self.touch_act(act));
+        acts_of(operation).for_each(|act| self.touch_act(act, inputs));
         for list in lists_of(operation) {
             self.range_keys(list);
         }
     }
 
     /// A prepared deletion may have more keys than the limit allows by now.
-    fn touch_prepared(&self, act: &Act) {
+    fn touch_prepared(&self, act: &Act, inputs: &Inputs) {
         match act {
-            Act::DeleteRange(range) if self.keys.lists.get(&range.target()).is_none() => {
+            Act::DeleteRange(range) if inputs.list(&range.target()).is_none() => {
                 // This looks up the marker.
                 self.is_in_entity(range);
                 self.touch_range(&act.keys(), usize::MAX);
             }
-            _ => self.touch_act(act),
+            _ => self.touch_act(act, inputs),
         }
     }
 
-    fn touch_act(&self, act: &Act) {
+    fn touch_act(&self, act: &Act, inputs: &Inputs) {
         match act {
             Act::Put(put) => match self.keys_ahead(put) {
                 Some(keys) => self.touch_range(&keys, 0),
@@ -204,17 +195,17 @@ impl State {
             Act::Get(get) => self.touch(&get.key),
             // The keys of other ranges are fetched as they are counted, and listed ones as they are recorded.
             Act::DeleteRange(range) => {
-                if self.is_in_entity(range) && self.keys.lists.get(&range.target()).is_none() {
+                if self.is_in_entity(range) && inputs.list(&range.target()).is_none() {
                     self.touch_range(&act.keys(), usize::MAX);
                 }
             }
-            Act::Scan(_) if self.keys.lists.scans.is_some() => {}
+            Act::Scan(_) if inputs.scans.is_some() => {}
             Act::Scan(scan) => self.touch_range(&act.keys(), self.scan_limit(scan)),
         }
     }
 
-    fn touch_lease(&self, lease: u64) {
-        if self.keys.lists.get(&Target::Lease(lease)).is_none() {
+    fn touch_lease(&self, lease: u64, inputs: &Inputs) {
+        if inputs.list(&Target::Lease(lease)).is_none() {
             self.leases.keys_of(lease).for_each(|key| self.touch(key));
         }
     }

@@ -17,6 +17,10 @@ impl Results {
     pub(super) const FULL: Self = Self(64 << 20);
     pub(super) const NONE: Self = Self(0);
 
+    pub(super) fn of(is_awaited: bool) -> Self {
+        if is_awaited { Self::FULL } else { Self::NONE }
+    }
+
     pub(super) fn are_wanted(self) -> bool {
         self.0 > 0
     }

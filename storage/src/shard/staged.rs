@@ -15,6 +15,7 @@ use prost::Message;
 
 use super::command::{Act, Action, KeyRun, Put};
 use super::entity::{REVISION_BYTES_MAX, REVISION_KEYS_MAX};
+use super::inputs::Inputs;
 use super::intents::{Part, StepOutcome};
 use super::machine::{OutcomeKind, Refusal, State};
 use super::mvcc::values::StoredValues;
@@ -143,7 +144,7 @@ impl State {
         staged: &StagedKeys,
         marker: &[u8],
         part: &Part,
-        stored: &StoredValues,
+        inputs: &Inputs,
     ) -> Result<Unpacked, OutcomeKind> {
         let [start, end] = [0, 1].map(|byte| Bytes::from([marker, &[byte]].concat()));
         let keys = KeyRun { start, end };
@@ -158,11 +159,11 @@ impl State {
         }
         let chunks = Vec::from_iter(staged.keys());
         let is_free = self.range.covers(&keys.start, keys.limit()) && !self.blocks_writes(&keys);
-        let puts = match &self.keys.lists.decoded {
+        let puts = match &inputs.staged {
             _ if !is_free => return Err(CONFLICT),
             Some(decoded) => decoded.clone()?,
             None => {
-                let encoded = self.join(&chunks, &staged.tail, stored).ok_or(CONFLICT)?;
+                let encoded = self.join(&chunks, &staged.tail, &inputs.stored).ok_or(CONFLICT)?;
                 Arc::new(self.last_puts(marker, encoded).map_err(OutcomeKind::Refused)?)
             }
         };

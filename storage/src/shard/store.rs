@@ -23,28 +23,25 @@ use bytes::Bytes;
 
 use super::admission::Pending;
 use super::cached;
-use super::command::{Batch, DecodeError, decode_batch};
+use super::command::DecodeError;
 use super::file::{Loaded, OpenShardError, checkpoint_body, load, load_born, open_and_load, write_meta};
 use super::folder::{beside, create_draft, move_into_place, open_engine, remove_leftover, remove_leftovers};
 use super::idle::CacheUse;
 use super::limits::Limits;
-use super::machine::{Outcome, OutcomeKind, Position, ShardRange, State, apply_batch};
+use super::machine::{Position, ShardRange, State};
 use super::mvcc::folded::{Base, Fetched, Folding, UnfoldError};
 use super::mvcc::fresh::FreshRows;
 use super::mvcc::key::Key;
 use super::mvcc::pins::Pins;
-use super::mvcc::read::{Located, ReadError};
+use super::mvcc::read::ReadError;
 use super::mvcc::row_cache::RowCache;
 use super::mvcc::rows::RowTable;
 use super::mvcc::sweep::SweepLimits;
-use super::mvcc::values::StoredValues;
 use super::record::IdentityBody;
-use super::reshard::division::Division;
 use super::reshard::intake::Intake;
-use super::reshard::merge::{Dowry, MergeStep};
+use super::reshard::merge::Dowry;
 use super::reshard::split::Heir;
 use super::reshard::stage::Staged;
-use super::results::Results;
 use super::rewrite::{FileSize, RewriteLimits};
 use super::scrub::ScrubPoint;
 use crate::disk::Disk;
@@ -386,106 +383,6 @@ impl ShardStore {
         failpoint!(failpoints, "shard.destroy.before_remove")?;
         remove_leftover(disk, path)?;
         failpoint!(failpoints, "shard.destroy.after_remove")
-    }
-
-    /// Applies the entry at `at` and answers its mutations in order. `None`: an entry that is none
-    /// of the machine's (blank, or a membership); the position advances.
-    pub fn apply(&self, at: Position, payload: Option<&Bytes>) -> Result<Vec<Outcome>, ApplyError> {
-        self.apply_and(at, payload, Results::FULL)
-    }
-
-    /// The same where nobody waits for the answers, as on a follower: the outcomes have no pairs, and nothing is
-    /// read for them. So a damaged value keeps no replica from going on.
-    pub fn apply_unheard(&self, at: Position, payload: Option<&Bytes>) -> Result<Vec<Outcome>, ApplyError> {
-        self.apply_and(at, payload, Results::NONE)
-    }
-
-    fn apply_and(
-        &self,
-        at: Position,
-        payload: Option<&Bytes>,
-        results: Results,
-    ) -> Result<Vec<Outcome>, ApplyError> {
-        let turn = self.shared.turn();
-        self.check_order(at)?;
-        let Some(payload) = payload else {
-            self.shared.write().state.applied = Some(at);
-            return Ok(Vec::new());
-        };
-        let batch = decode_batch(payload.clone())?;
-        // Seeded bug B106: a split divides a folded index.
-        if batch.split.is_some() && self.must_unfold_for(payload) && !crate::seeded_bug::is_on("B106") {
-            cached::will_block()?;
-            self.unfold()?;
-        }
-        let mut fetched = std::mem::take(&mut *self.shared.fetched());
-        if self.is_long(&batch, &mut fetched)? {
-            drop(turn);
-            return self.slice_batch(at, batch, results).finish();
-        }
-        let stored = self.read_compared(&batch, &mut fetched)?;
-        if results.are_wanted() && !cached::may_block() {
-            self.cache_results(&batch, &mut fetched)?;
-        }
-        let (mut outcomes, answers) = fetched.lend_to_entry(|| self.change(at, &batch, &stored, results))?;
-        if let Err(error) = cached::blocking(|| self.read_answers(&mut outcomes, answers)) {
-            // The caller takes the entry for not applied: its mark would not fit a checkpoint that holds it.
-            self.shared.write().activity = Activity::Stopped;
-            return Err(error.into());
-        }
-        Ok(outcomes)
-    }
-
-    pub(super) fn check_order(&self, at: Position) -> Result<(), ApplyError> {
-        let inner = self.shared.read();
-        match inner.state.applied {
-            _ if inner.is_amid_entry => Err(ApplyError::Unfinished),
-            Some(applied) if at.index <= applied.index || at.term < applied.term => {
-                Err(ApplyError::OutOfOrder { at, applied })
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Does to the state in memory what an entry says. The outcomes' pairs lack their values, and come with where those lie.
-    fn change(
-        &self,
-        at: Position,
-        batch: &Batch,
-        stored: &StoredValues,
-        results: Results,
-    ) -> Result<(Vec<Outcome>, Vec<Located>), ApplyError> {
-        let mut inner = self.shared.write();
-        if batch
-            .merge
-            .as_ref()
-            .is_some_and(|step| !inner.is_prepared_for(step))
-        {
-            return Err(ApplyError::Unprepared);
-        }
-        let fresh_before = inner.state.fresh.count();
-        let mut outcomes = apply_batch(&mut inner.state, at, batch, stored, results);
-        inner.check_base(&self.shared)?;
-        inner.folding.is_splitting = false;
-        let answers = inner.locate_answers(&mut outcomes);
-        let written = inner.state.fresh.count().saturating_sub(fresh_before);
-        inner.sweep_behind_entry(&self.shared.sweep, written);
-        if let Some(split) = &batch.split
-            && outcomes.iter().any(|outcome| outcome.kind == OutcomeKind::Split)
-        {
-            inner.split(split, &mut Division::of(split), self.shared.owner.replica_id);
-        }
-        if matches!(batch.merge, Some(MergeStep::Absorb(_)))
-            && outcomes
-                .iter()
-                .any(|outcome| outcome.kind == OutcomeKind::MergeStep)
-        {
-            inner.absorb();
-        }
-        if let Some(id) = batch.scrub {
-            *self.shared.scrub() = Some(inner.scrub_point(id, at));
-        }
-        Ok((outcomes, answers))
     }
 
     /// The first checksum failure in the file since it was opened.

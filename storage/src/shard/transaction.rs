@@ -19,6 +19,7 @@ use bytes::Bytes;
 use super::bounds;
 use super::command::{Act, Action, Compare, DeleteRange, KeyRun, Operand, Relation, Scan, Transaction};
 use super::entity::{SHARED_REVISION_KEYS_MAX, by_revision};
+use super::inputs::Inputs;
 use super::machine::{KeyValue, OutcomeKind, Refusal, State};
 use super::mvcc::index::Head;
 use super::mvcc::key::Key;
@@ -204,17 +205,18 @@ impl State {
     pub(super) fn transact(
         &mut self,
         transaction: &Transaction,
-        stored: &StoredValues,
+        inputs: &mut Inputs,
         results: Results,
     ) -> OutcomeKind {
         let mut compares = transaction.compares.iter();
         // Seeded bug B28: comparisons are taken to hold.
-        let succeeded = compares.all(|compare| self.compare(compare, stored) || seeded_bug::is_on("B28"));
+        let succeeded =
+            compares.all(|compare| self.compare(compare, &inputs.stored) || seeded_bug::is_on("B28"));
         let actions = match succeeded {
             true => &transaction.then,
             false => &transaction.otherwise,
         };
-        let computed = self.with_sums(actions, stored);
+        let computed = self.with_sums(actions, &inputs.stored);
         let (mut scan_bytes, actions) = match computed.and_then(|list| Ok((self.scan_budget(&list)?, list))) {
             Ok(checked) => checked,
             Err(refusal) => return OutcomeKind::Refused(refusal),
@@ -224,21 +226,21 @@ impl State {
         let acts = actions.iter().filter_map(|action| action.act.as_ref());
         if !results.are_wanted() {
             for write in acts.filter(|act| !matches!(act, Act::Get(_) | Act::Scan(_))) {
-                self.act(write, revision, &mut 0);
+                self.act(write, revision, &mut 0, inputs);
             }
             return OutcomeKind::Transacted {
                 succeeded,
                 acted: None,
             };
         }
-        if let Some(deferred) = &mut self.keys.lists.scans {
+        if let Some(deferred) = &mut inputs.scans {
             *deferred = DeferredScans {
                 acts: acts.clone().cloned().collect(),
                 before: revision - 1,
                 bytes: scan_bytes,
             };
         }
-        let acted = acts.map(|act| self.act(act, revision, &mut scan_bytes));
+        let acted = acts.map(|act| self.act(act, revision, &mut scan_bytes, inputs));
         let acted = Some(acted.collect());
         OutcomeKind::Transacted { succeeded, acted }
     }
@@ -284,13 +286,13 @@ impl State {
         keys.take(enough).count()
     }
 
-    fn delete_range(&mut self, range: &DeleteRange, revision: u64) -> Acted {
+    fn delete_range(&mut self, range: &DeleteRange, revision: u64, inputs: &mut Inputs) -> Acted {
         let is_in_entity = self.is_in_entity(range);
         // Staged keys follow their commit's own writes, also if they were recorded ahead.
         let rows_max = SHARED_REVISION_KEYS_MAX + self.keys.lists.arrived;
         let is_full = is_in_entity && self.fresh.has_more_than(rows_max, revision);
         let first = revision + u64::from(is_full);
-        if let Some(list) = self.keys.lists.take(&range.target()) {
+        if let Some(list) = inputs.take_list(&range.target()) {
             let keys = list.visible();
             self.delete_listed(
                 list,
@@ -315,7 +317,13 @@ impl State {
         }
     }
 
-    pub(super) fn act(&mut self, act: &Act, revision: u64, scan_bytes: &mut u64) -> Acted {
+    pub(super) fn act(
+        &mut self,
+        act: &Act,
+        revision: u64,
+        scan_bytes: &mut u64,
+        inputs: &mut Inputs,
+    ) -> Acted {
         // A deletion in an entity may have taken several.
         let revision = revision.max(self.revision);
         match act {
@@ -336,16 +344,16 @@ impl State {
                 Acted::Changed { existed, previous }
             }
             Act::Get(get) => Acted::Read(self.pair(&get.key)),
-            Act::Scan(scan) => self.scan_pairs(scan, scan_bytes),
-            Act::DeleteRange(range) => self.delete_range(range, revision),
+            Act::Scan(scan) => self.scan_pairs(scan, scan_bytes, inputs),
+            Act::DeleteRange(range) => self.delete_range(range, revision, inputs),
         }
     }
 
-    fn scan_pairs(&self, scan: &Scan, bytes: &mut u64) -> Acted {
+    fn scan_pairs(&self, scan: &Scan, bytes: &mut u64, inputs: &Inputs) -> Acted {
         let limit = self.scan_limit(scan);
         let end = bounds::end(&scan.end);
         let mut pairs = Vec::new();
-        if self.keys.lists.scans.is_some() {
+        if inputs.scans.is_some() {
             return Acted::Scanned { pairs, next: None };
         }
         let keys = self.keys.live_range(&scan.start, end);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use placement::{Lineage, Placement, ReplicaId, ShardId};
 use raft::{Machine, StoredMembers};
 use storage::disk::RealDisk;
-use storage::shard::{Position, RowCache, ShardIdentity, ShardOptions, ShardStore, keyspace};
+use storage::shard::{Entry, Position, RowCache, ShardIdentity, ShardOptions, ShardStore};
 
 use super::Doubt;
 use super::directory::Directory;
@@ -141,7 +141,10 @@ impl<'a> Replay<'a> {
         let path = from.directory.fetch(from.shard, from.replica)?;
         let machine = PlacementMachine::open(Arc::new(RealDisk), &path).map_err(io::Error::other)?;
         let members = from.replay(machine.mark(), |at, command| {
-            machine.apply_unheard(at, command).map_err(io::Error::other)
+            machine
+                .apply(at, command, false)
+                .map(drop)
+                .map_err(io::Error::other)
         })?;
         let rank = |state: &Placement| (state.era(), state.applied_index());
         if self.placement.as_ref().map(rank) < Some(rank(&machine.state())) {
@@ -183,10 +186,8 @@ impl<'a> Replay<'a> {
     }
 
     fn apply(&mut self, store: &ShardStore, at: Position, command: Option<&Bytes>) -> io::Result<()> {
-        if let Some(entry) = command.filter(|command| keyspace::is_entry(command)) {
-            return store.replay_commands(at, entry).map_err(io::Error::other);
-        }
-        if let Some(absorb) = command.and_then(|command| store.absorbs(command)) {
+        let entry = command.map(Entry::decode).transpose().map_err(io::Error::other)?;
+        if let Some(absorb) = entry.as_ref().and_then(|entry| store.absorbs(entry)) {
             let shard = ShardId(absorb.shard);
             self.load(shard);
             let missing = || io::Error::other(format!("it absorbs shard {}, which is missing", absorb.shard));
@@ -195,7 +196,7 @@ impl<'a> Replay<'a> {
             store.prepare_absorb_in_copy(&absorb, absorbed)?;
         }
         store
-            .apply_unheard(at, command)
+            .apply_entry(at, entry.as_ref(), false)
             .map(drop)
             .map_err(io::Error::other)
     }

@@ -9,9 +9,9 @@ use super::step::{Commit, Part, Step, StepKind, StepOutcome, TxnId};
 use crate::seeded_bug;
 use crate::shard::append::appends;
 use crate::shard::command::{Act, Action, KeyRun, Operation, Put};
+use crate::shard::inputs::Inputs;
 use crate::shard::machine::{OutcomeKind, Refusal, State};
 use crate::shard::mvcc::listed::Target;
-use crate::shard::mvcc::values::StoredValues;
 use crate::shard::store::ShardStore;
 use crate::shard::transaction::Acted;
 
@@ -21,21 +21,21 @@ impl State {
     pub(in crate::shard) fn apply_step(
         &mut self,
         step: &Step,
-        stored: &StoredValues,
+        inputs: &mut Inputs,
     ) -> Result<OutcomeKind, Refusal> {
         let id = &step.id;
         Ok(match self.check_step(step)? {
-            StepKind::Prepare(part) => self.prepare(id, part, stored)?,
-            StepKind::Commit(commit) => self.commit(id, commit, stored)?,
+            StepKind::Prepare(part) => self.prepare(id, part, inputs)?,
+            StepKind::Commit(commit) => self.commit(id, commit, inputs)?,
             StepKind::Cancel(()) => self.conflict(),
             StepKind::Resolve(is_committed) => {
                 let part = self.intents.take_part(id).filter(|_| *is_committed);
                 let written_at = part.map(|part| {
-                    self.write_prepared(&part);
+                    self.write_prepared(&part, inputs);
                     self.revision
                 });
                 for (lease, renewals) in std::mem::take(&mut self.intents.ending) {
-                    self.expire_lease(lease, renewals);
+                    self.expire_lease(lease, renewals, inputs);
                 }
                 // The end of a lease takes a revision of its own.
                 OutcomeKind::Step(if written_at == Some(self.revision) {
@@ -71,11 +71,11 @@ impl State {
     }
 
     /// Whether the step is a commit that will write its part.
-    pub(in crate::shard) fn will_commit(&self, step: &Step, stored: &StoredValues) -> bool {
+    pub(in crate::shard) fn will_commit(&self, step: &Step, inputs: &Inputs) -> bool {
         let Ok(StepKind::Commit(commit)) = self.check_step(step) else {
             return false;
         };
-        matches!(self.check_commit(&step.id, commit, stored), Ok(Some(_)))
+        matches!(self.check_commit(&step.id, commit, inputs), Ok(Some(_)))
     }
 
     /// Whether a lock is in the way of the operation.
@@ -102,9 +102,9 @@ impl State {
     }
 
     /// Ends a lease that was not renewed, at once or when its locks are released. True if it has ended now.
-    pub(in crate::shard) fn expire_lease(&mut self, lease: u64, renewals: u64) -> bool {
+    pub(in crate::shard) fn expire_lease(&mut self, lease: u64, renewals: u64, inputs: &mut Inputs) -> bool {
         if !self.is_lease_locked(lease) {
-            return self.end_lease(lease, Some(renewals));
+            return self.end_lease(lease, Some(renewals), inputs);
         }
         if self.leases.renewals(lease) == Some(renewals) {
             self.intents.ending.insert(lease, renewals);
@@ -131,22 +131,22 @@ impl State {
         })
     }
 
-    fn prepare(&mut self, id: &TxnId, part: &Part, stored: &StoredValues) -> Result<OutcomeKind, Refusal> {
-        if !self.accepts(id, part)?
+    fn prepare(&mut self, id: &TxnId, part: &Part, inputs: &Inputs) -> Result<OutcomeKind, Refusal> {
+        if !self.accepts(id, part, inputs)?
             || self.intents.is_full_for(id, self.rules)
             || self.touches_ending_lease(part)
             || self.touches_starved_key(part)
         {
             return Ok(self.conflict());
         }
-        let mut writes = self.with_sums(&part.writes, stored)?.into_owned();
+        let mut writes = self.with_sums(&part.writes, &inputs.stored)?.into_owned();
         self.prepare_appends(&mut writes);
         let part = &Part {
             reads: part.reads.clone(),
             writes,
         };
         self.intents.add_part(copied(id), copied(part));
-        let acted = Some(part.acts().map(|act| self.foresee(act)).collect());
+        let acted = Some(part.acts().map(|act| self.foresee(act, inputs)).collect());
         Ok(OutcomeKind::Transacted {
             succeeded: true,
             acted,
@@ -158,25 +158,25 @@ impl State {
         &self,
         id: &TxnId,
         commit: &'a Commit,
-        stored: &StoredValues,
+        inputs: &Inputs,
     ) -> Result<Option<Cow<'a, [Action]>>, Refusal> {
-        if !self.accepts(id, &commit.part)? {
+        if !self.accepts(id, &commit.part, inputs)? {
             return Ok(None);
         }
-        let writes = self.with_sums(&commit.part.writes, stored)?;
+        let writes = self.with_sums(&commit.part.writes, &inputs.stored)?;
         let may_record = || self.intents.fences.admit(id) && !self.intents.is_full_for(id, self.rules);
         Ok((commit.others.is_empty() || may_record()).then_some(writes))
     }
 
-    fn commit(&mut self, id: &TxnId, commit: &Commit, stored: &StoredValues) -> Result<OutcomeKind, Refusal> {
-        let Some(writes) = self.check_commit(id, commit, stored)? else {
+    fn commit(&mut self, id: &TxnId, commit: &Commit, inputs: &mut Inputs) -> Result<OutcomeKind, Refusal> {
+        let Some(writes) = self.check_commit(id, commit, inputs)? else {
             return Ok(self.conflict());
         };
         if !commit.others.is_empty() {
             self.intents
                 .add_record(copied(id), commit.others.iter().map(copied).collect());
         }
-        let acted = Some(self.write_part(&writes));
+        let acted = Some(self.write_part(&writes, inputs));
         Ok(OutcomeKind::Transacted {
             succeeded: commit.succeeded,
             acted,
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// Checks everything that could keep a part from being applied. False: it conflicts.
-    fn accepts(&self, id: &TxnId, part: &Part) -> Result<bool, Refusal> {
+    fn accepts(&self, id: &TxnId, part: &Part, inputs: &Inputs) -> Result<bool, Refusal> {
         let has_reading_action = part.acts().any(|act| matches!(act, Act::Get(_) | Act::Scan(_)));
         if id.anchor.is_empty() || id.nonce.len() != NONCE_BYTES || has_reading_action {
             return Err(Refusal::Invalid);
@@ -207,7 +207,7 @@ impl State {
         }
         let is_locked = self.intents.locks().is_some_and(|locks| locks.block(&footprint))
             || appends(&part.writes).any(|put| self.blocks_append(put));
-        match self.validity(&part.reads) {
+        match self.validity(&part.reads, &inputs.validated) {
             Validity::Malformed => return Err(Refusal::Invalid),
             Validity::Current if !is_locked => {}
             _ => return Ok(false),
@@ -229,14 +229,14 @@ impl State {
     }
 
     /// The result that a write will have. Its lock keeps that true.
-    fn foresee(&self, act: &Act) -> Acted {
+    fn foresee(&self, act: &Act, inputs: &Inputs) -> Acted {
         let span = act.keys();
         let is_visible = |key: &[u8]| !crate::shard::is_hidden(key);
         let keys = if act.is_append() {
             0
         } else if span.is_single() {
             u64::from(self.keys.live(&span.start).is_some() && is_visible(&span.start))
-        } else if let Some(list) = self.keys.lists.get(&Target::Range(span.clone())) {
+        } else if let Some(list) = inputs.list(&Target::Range(span.clone())) {
             list.visible()
         } else {
             let live = self.keys.live_range(&span.start, span.limit());
@@ -256,19 +256,19 @@ impl State {
         }
     }
 
-    fn write_prepared(&mut self, part: &Part) {
+    fn write_prepared(&mut self, part: &Part, inputs: &mut Inputs) {
         let before = self.revision;
-        self.write_part(&part.writes);
+        self.write_part(&part.writes, inputs);
         self.append(&part.writes, before);
     }
 
     /// Leaves out the appends.
-    fn write_part(&mut self, writes: &[Action]) -> Vec<Acted> {
+    fn write_part(&mut self, writes: &[Action], inputs: &mut Inputs) -> Vec<Acted> {
         let revision = self.revision + 1;
         writes
             .iter()
             .flat_map(|action| &action.act)
-            .map(|act| self.act(act, revision, &mut 0))
+            .map(|act| self.act(act, revision, &mut 0, inputs))
             .collect()
     }
 
@@ -284,7 +284,7 @@ impl ShardStore {
     pub fn apply_prepared(&self, id: &TxnId) {
         let state = &mut self.shared.write().state;
         if let Some(part) = state.intents.take_part(id) {
-            state.write_prepared(&part);
+            state.write_prepared(&part, &mut Inputs::default());
         }
     }
 }

@@ -6,23 +6,19 @@
 use bytes::Bytes;
 
 use crate::seeded_bug;
-use crate::shard::command::{Act, KeyRun, Operation, decode_batch};
+use crate::shard::command::{Act, KeyRun, Operation};
+use crate::shard::entry::{Body, Entry};
 
 /// Whether applying `payload` may change or lock one of `keys`, or give it to another shard. In doubt, it may.
 pub fn may_change(payload: &Bytes, keys: &KeyRun) -> bool {
-    let Ok(batch) = decode_batch(payload.clone()) else {
+    let Ok(entry) = Entry::decode_native(payload) else {
         return true;
     };
-    if batch.mutations.is_empty() {
+    match entry.body {
         // Seeded bug B74: a holder serves keys that a pending split gives away.
-        return !(batch.split.is_some() && seeded_bug::is_on("B74"));
+        Body::Split(_) => !seeded_bug::is_on("B74"),
+        _ => entry.mutations().is_empty() || entry.operations().any(|operation| writes(operation, keys)),
     }
-    let mut operations = batch
-        .mutations
-        .iter()
-        .flatten()
-        .filter_map(|mutation| mutation.operation.as_ref());
-    operations.any(|operation| writes(operation, keys))
 }
 
 fn writes(operation: &Operation, keys: &KeyRun) -> bool {

@@ -59,9 +59,10 @@ impl Validity {
 }
 
 impl State {
-    pub(super) fn validity(&self, reads: &[ReadSpan]) -> Validity {
+    /// `known` has the spans that were checked already, with their results.
+    pub(super) fn validity(&self, reads: &[ReadSpan], known: &[(ReadSpan, bool)]) -> Validity {
         let is_unchanged = |read: &ReadSpan| {
-            let validated = self.keys.lists.validated.iter().find(|(own, _)| own == read);
+            let validated = known.iter().find(|(own, _)| own == read);
             validated.map_or_else(
                 || self.is_unchanged(read, &read.start, |_| false) == Break(true),
                 |it| it.1,

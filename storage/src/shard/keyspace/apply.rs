@@ -6,23 +6,22 @@
 use bytes::Bytes;
 use godwit_etcdpb::command::Write;
 use godwit_etcdpb::request_op::Request;
-use godwit_etcdpb::{Command, Entry, LeaseGrantRequest, RequestOp};
-use prost::Message;
+use godwit_etcdpb::{Command, LeaseGrantRequest, RequestOp};
 
 use super::load::Loading;
 use super::plan::{Plan, locate_compared, plan};
 use super::replay::Replaying;
 use super::select::{Budget, Selected, select_range};
 use super::{Error, Interval, OPERATIONS_MAX, Selection, leaves, validate};
-use crate::shard::machine::{State, apply_batch};
+use crate::shard::inputs::Inputs;
+use crate::shard::machine::{State, apply_whole};
 use crate::shard::mvcc::fresh::{FreshRow, unpinned};
 use crate::shard::mvcc::index::Head;
 use crate::shard::mvcc::key::Key;
-use crate::shard::mvcc::values::StoredValues;
-use crate::shard::record::{Kind, Row, kind_of, unseal};
+use crate::shard::record::Row;
 use crate::shard::results::Results;
 use crate::shard::store::{Activity, Inner};
-use crate::shard::{ApplyError, Batch, DecodeError, Position, ReadError, Rules, ShardStore, cached};
+use crate::shard::{ApplyError, Body, Entry, Position, ReadError, Rules, ShardStore, cached};
 
 /// The longest TTL of a lease, in seconds.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -75,45 +74,31 @@ pub fn leases_of(write: &Write) -> Vec<i64> {
     }
 }
 
-/// Whether a log payload came from [`encode_entry`].
-pub fn is_entry(payload: &[u8]) -> bool {
-    kind_of(payload) == Some(Kind::Keyspace as u8)
-}
-
 impl ShardStore {
-    /// Applies a keyspace's entry, and returns the outcome of each command.
-    pub fn apply_commands(&self, at: Position, payload: &Bytes) -> Result<Vec<Applied>, ApplyError> {
-        self.apply_entry(at, payload, Budget::FULL)
-    }
-
-    /// Applies a keyspace's entry without preparing responses, as a follower does.
-    pub fn replay_commands(&self, at: Position, payload: &Bytes) -> Result<(), ApplyError> {
-        self.apply_entry(at, payload, Budget::NONE).map(drop)
-    }
-
-    fn apply_entry(&self, at: Position, payload: &Bytes, budget: Budget) -> Result<Vec<Applied>, ApplyError> {
-        let turn = self.shared.turn();
-        self.check_order(at)?;
-        let mut entry = Decoded::new(payload)?;
-        if self.are_long(&entry.commands) {
-            drop(turn);
-            return self.slice_commands(at, entry, budget).finish();
-        }
+    /// Applies the `commands` of a short entry, and returns the outcome of each. The caller holds the turn.
+    pub(in crate::shard) fn apply_commands(
+        &self,
+        at: Position,
+        entry: &Entry,
+        commands: &[Command],
+        is_awaited: bool,
+    ) -> Result<Vec<Applied>, ApplyError> {
+        let budget = if is_awaited { Budget::FULL } else { Budget::NONE };
         if !cached::may_block() {
-            self.cache_compared(&entry.commands)?;
+            self.cache_compared(commands)?;
         }
-        self.adopt_rules(&entry);
+        self.adopt_rules(entry);
         let rows_before = self.shared.read().state.fresh.count();
-        let mut outcomes = Vec::with_capacity(entry.commands.len());
-        for command in std::mem::take(&mut entry.commands) {
+        let mut outcomes = Vec::with_capacity(commands.len());
+        for command in commands {
             let effect = cached::blocking(|| self.apply_write(self.permitted(command)?, budget));
             outcomes.push(self.outcome_of(effect)?);
         }
-        self.finish_entry(at, &entry, |rows| rows.saturating_sub(rows_before));
+        self.finish_commands(at, entry, |rows| rows.saturating_sub(rows_before));
         Ok(outcomes)
     }
 
-    pub(super) fn adopt_rules(&self, entry: &Decoded) {
+    pub(super) fn adopt_rules(&self, entry: &Entry) {
         if entry.rules > self.rules() {
             self.shared.write().state.rules = entry.rules;
         }
@@ -131,32 +116,22 @@ impl ShardStore {
     }
 
     /// `written` gets the rows of the memtable, and returns those for which the entry sweeps.
-    pub(super) fn finish_entry(&self, at: Position, entry: &Decoded, written: impl FnOnce(u64) -> u64) {
+    pub(super) fn finish_commands(&self, at: Position, entry: &Entry, written: impl FnOnce(u64) -> u64) {
         let mut inner = self.shared.write();
-        if let Some(retention_ms) = entry.retention_ms {
+        if let Body::Keyspace(batch) = &entry.body
+            && let Some(retention_ms) = batch.retention_ms
+        {
             inner.state.limits.retention_ms = retention_ms;
             inner.state.retention.restart(retention_ms);
         }
         // Advances the clock, the retention and the applied position.
-        apply_batch(
-            &mut inner.state,
-            at,
-            &Batch::empty(entry.stamped_ms),
-            &StoredValues::new(),
-            Results::NONE,
-        );
+        apply_whole(&mut inner.state, at, entry, &mut Inputs::default(), Results::NONE);
         let written = written(inner.state.fresh.count());
         inner.sweep_behind_entry(&self.shared.sweep, written);
     }
 
-    pub(in crate::shard) fn prefetch_commands(&self, payload: &Bytes) {
-        if let Ok(entry) = Decoded::new(payload) {
-            drop(self.cache_compared(&entry.commands));
-        }
-    }
-
     /// Brings the values that the commands compare or keep into the row cache.
-    pub(super) fn cache_compared(&self, commands: &[Command]) -> Result<(), ReadError> {
+    pub(in crate::shard) fn cache_compared(&self, commands: &[Command]) -> Result<(), ReadError> {
         let (inner, mut versions) = (self.shared.read(), Vec::new());
         for command in commands {
             if let Some(Write::Op(op)) = &command.write {
@@ -167,8 +142,11 @@ impl ShardStore {
         self.cache_rows(versions)
     }
 
-    pub(super) fn permitted(&self, Command { write, unwritable }: Command) -> Result<Write, Error> {
-        let write = write.ok_or(Error::Malformed)?;
+    pub(super) fn permitted<'a>(
+        &self,
+        Command { write, unwritable }: &'a Command,
+    ) -> Result<&'a Write, Error> {
+        let write = write.as_ref().ok_or(Error::Malformed)?;
         let is_foreign = |id: i64| {
             let inner = self.shared.read();
             unwritable.iter().any(|keys| {
@@ -178,19 +156,23 @@ impl ShardStore {
                     .holds_any(id.cast_unsigned(), &keys.start, &keys.end)
             })
         };
-        if !unwritable.is_empty() && leases_of(&write).into_iter().any(is_foreign) {
+        if !unwritable.is_empty() && leases_of(write).into_iter().any(is_foreign) {
             return Err(Error::PermissionDenied);
         }
         Ok(write)
     }
 
-    pub(super) fn apply_write(&self, write: Write, budget: Budget) -> Result<Effect, Error> {
+    pub(super) fn apply_write(&self, write: &Write, budget: Budget) -> Result<Effect, Error> {
         match write {
-            Write::Op(op) => self.execute(&op, budget).map(Effect::Executed),
+            Write::Op(op) => self.execute(op, budget).map(Effect::Executed),
             Write::Compact(compact) => self.shared.write().state.compact(compact.revision),
-            Write::Grant(grant) => self.shared.write().state.grant(grant),
+            Write::Grant(grant) => self.shared.write().state.grant(*grant),
             Write::Renew(renew) => Ok(self.shared.write().state.renew(renew.id)),
-            Write::Revoke(revoke) => self.shared.write().state.revoke(revoke.id),
+            Write::Revoke(revoke) => self
+                .shared
+                .write()
+                .state
+                .revoke(revoke.id, &mut Inputs::default()),
             Write::Load(load) => self.import(Loading::new(load)),
             Write::Replay(replay) => self.import(Replaying::new(replay)),
         }
@@ -221,27 +203,6 @@ impl ShardStore {
         Ok(Selection {
             root,
             budget: writer.budget,
-        })
-    }
-}
-
-/// An entry and its commands. A malformed command has no write.
-pub(super) struct Decoded {
-    pub(super) commands: Vec<Command>,
-    rules: Rules,
-    stamped_ms: u64,
-    retention_ms: Option<u64>,
-}
-
-impl Decoded {
-    pub(super) fn new(payload: &Bytes) -> Result<Self, DecodeError> {
-        let entry: Entry = unseal(Kind::Keyspace, b"", payload.clone())?;
-        let commands = entry.commands.into_iter();
-        Ok(Self {
-            commands: Vec::from_iter(commands.map(|it| Command::decode(it).unwrap_or_default())),
-            rules: Rules::decode(entry.rules)?,
-            stamped_ms: entry.stamped_ms,
-            retention_ms: entry.retention_ms,
         })
     }
 }
@@ -393,8 +354,8 @@ impl State {
         }
     }
 
-    pub(super) fn revoke(&mut self, id: i64) -> Result<Effect, Error> {
-        self.end_lease(id.cast_unsigned(), None)
+    pub(super) fn revoke(&mut self, id: i64, inputs: &mut Inputs) -> Result<Effect, Error> {
+        self.end_lease(id.cast_unsigned(), None, inputs)
             .then_some(Effect::Done)
             .ok_or(Error::LeaseNotFound)
     }

@@ -13,8 +13,8 @@ use crate::shard::record::Row;
 /// Leaves room to count on.
 const LOADED_REVISION_MAX: i64 = 1 << 60;
 
-pub(super) struct Loading {
-    load: Load,
+pub(super) struct Loading<'a> {
+    load: &'a Load,
     /// The items are the leases, and then the pairs.
     checked: usize,
     applied: usize,
@@ -22,8 +22,8 @@ pub(super) struct Loading {
     has_begun: bool,
 }
 
-impl Loading {
-    pub(super) fn new(load: Load) -> Self {
+impl<'a> Loading<'a> {
+    pub(super) fn new(load: &'a Load) -> Self {
         Self {
             load,
             checked: 0,
@@ -34,7 +34,7 @@ impl Loading {
     }
 
     fn check_next(&mut self, state: &State) -> Result<(), Error> {
-        let (load, at) = (&self.load, self.checked);
+        let (load, at) = (self.load, self.checked);
         self.checked += 1;
         let is_sound = match load.leases.get(at) {
             Some(lease) => {
@@ -71,7 +71,7 @@ impl Loading {
     }
 }
 
-impl Import for Loading {
+impl Import for Loading<'_> {
     fn advance(&mut self, state: &mut State) -> Result<Option<usize>, Error> {
         let (leases, at) = (self.load.leases.len(), self.applied);
         if self.checked < leases + self.load.pairs.len() {

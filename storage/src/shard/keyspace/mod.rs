@@ -28,7 +28,7 @@ mod sliced;
 mod validate;
 mod walk;
 
-pub use apply::{Applied, Effect, LEASE_TTL_MAX, encode_entry, is_entry, leases_of};
+pub use apply::{Applied, Effect, LEASE_TTL_MAX, encode_entry, leases_of};
 pub use digest::{Digest, Digesting, Hashing};
 pub use error::Error;
 pub use events::{EncodedEvents, EventPage, EventWalk, Previous, take_event};

@@ -10,13 +10,14 @@ use godwit_etcdpb::{KeyValue, Replay};
 use super::apply::Import;
 use super::{Error, LEASE_TTL_MAX};
 use crate::shard::Rules;
+use crate::shard::inputs::Inputs;
 use crate::shard::machine::State;
 use crate::shard::mvcc::fresh::{FreshRow, unpinned};
 use crate::shard::mvcc::index::Head;
 use crate::shard::record::Row;
 
-pub(super) struct Replaying {
-    replay: Replay,
+pub(super) struct Replaying<'a> {
+    replay: &'a Replay,
     checked: usize,
     /// The items are the changes, and then the ended leases.
     applied: usize,
@@ -27,8 +28,8 @@ pub(super) struct Replaying {
     new_leases: BTreeSet<i64>,
 }
 
-impl Replaying {
-    pub(super) fn new(replay: Replay) -> Self {
+impl<'a> Replaying<'a> {
+    pub(super) fn new(replay: &'a Replay) -> Self {
         Self {
             replay,
             checked: 0,
@@ -66,7 +67,7 @@ impl Replaying {
     }
 }
 
-impl Import for Replaying {
+impl Import for Replaying<'_> {
     /// A revision is published when the next one begins, or after the last change.
     fn advance(&mut self, state: &mut State) -> Result<Option<usize>, Error> {
         let Some(before) = self.before else {
@@ -74,8 +75,8 @@ impl Import for Replaying {
         };
         let at = self.applied;
         self.applied += 1;
-        if let Some(change) = self.replay.changes.get_mut(at) {
-            let Some(pair) = change.pair.take().filter(|pair| pair.mod_revision > before) else {
+        if let Some(change) = self.replay.changes.get(at) {
+            let Some(pair) = change.pair.as_ref().filter(|pair| pair.mod_revision > before) else {
                 return Ok(Some(0));
             };
             let bytes = pair.key.len() + pair.value.len();
@@ -89,14 +90,14 @@ impl Import for Replaying {
         };
         // Deleting its keys would make a revision that the source does not have.
         if state.leases.key_count(id.cast_unsigned()) == 0 {
-            state.end_lease(id.cast_unsigned(), None);
+            state.end_lease(id.cast_unsigned(), None, &mut Inputs::default());
         }
         Ok(Some(0))
     }
 }
 
 impl State {
-    fn replay_change(&mut self, pair: KeyValue, ordinal: u32) {
+    fn replay_change(&mut self, pair: &KeyValue, ordinal: u32) {
         let revision = pair.mod_revision.cast_unsigned();
         if self.keys.has(&pair.key, revision) {
             return;
@@ -110,7 +111,7 @@ impl State {
             version => Row {
                 create_revision: pair.create_revision.cast_unsigned(),
                 version: version.cast_unsigned(),
-                value: unpinned(pair.value),
+                value: unpinned(pair.value.clone()),
                 lease: pair.lease.cast_unsigned(),
                 ordinal,
                 expiry: None,

@@ -12,19 +12,19 @@ use godwit_etcdpb::range_request::{SortOrder, SortTarget};
 use godwit_etcdpb::request_op::Request;
 use godwit_etcdpb::{Command, Compare, KeyValue, RangeRequest, RequestOp, TxnRequest};
 
-use super::apply::{Decoded, Import, Writer};
+use super::apply::{Import, Writer};
 use super::load::Loading;
 use super::plan::{Plan, plan};
 use super::replay::Replaying;
 use super::select::{Budget, Selected, versions_needed};
 use super::walk::Cursor;
-use super::{Applied, Effect, Error, Interval, Selection};
+use super::{Effect, Error, Interval, Selection};
 use crate::shard::command::KeyRun;
 use crate::shard::mvcc::listed::{KeyList, Target};
 use crate::shard::mvcc::read::Located;
-use crate::shard::sliced::{SlicedEntry, Stepper, short_keys_max, stride};
+use crate::shard::sliced::{Stepper, short_keys_max, stride};
 use crate::shard::store::Inner;
-use crate::shard::{ApplyError, Position, ScanOrder, ShardStore};
+use crate::shard::{Answers, ApplyError, Body, Entry, Position, ScanOrder, ShardStore};
 use crate::slice::{BYTES_MAX, keys_max};
 
 /// A compared or imported value counts as one more key for each so many bytes.
@@ -42,36 +42,10 @@ struct Wanted {
 }
 
 impl ShardStore {
-    /// Like [`ShardStore::sliced`], for a keyspace's entry.
-    pub fn sliced_commands(
-        &self,
-        at: Position,
-        payload: &Bytes,
-        is_awaited: bool,
-    ) -> Option<SlicedEntry<Vec<Applied>>> {
-        let entry = Decoded::new(payload).ok()?;
-        let budget = if is_awaited { Budget::FULL } else { Budget::NONE };
-        self.are_long(&entry.commands)
-            .then(|| self.slice_commands(at, entry, budget))
-    }
-
     /// Takes no lock for commands that name all of their keys.
-    pub(super) fn are_long(&self, commands: &[Command]) -> bool {
+    pub(in crate::shard) fn are_long(&self, commands: &[Command]) -> bool {
         let (named, walked) = self.visits(commands);
         named > keys_max() || walked > short_keys_max()
-    }
-
-    pub(super) fn slice_commands(
-        &self,
-        at: Position,
-        entry: Decoded,
-        budget: Budget,
-    ) -> SlicedEntry<Vec<Applied>> {
-        let stepper = Stepper::default();
-        let work = self
-            .clone()
-            .apply_commands_in_slices(stepper.clone(), at, entry, budget);
-        SlicedEntry::new(self, at, stepper, work)
     }
 
     /// The commands' operations, and the keys of their ranges and leases as far as that decides [`Self::are_long`].
@@ -105,21 +79,24 @@ impl ShardStore {
         (named, walked)
     }
 
-    async fn apply_commands_in_slices(
+    pub(in crate::shard) async fn apply_commands_in_slices(
         self,
         stepper: Stepper,
         at: Position,
-        mut entry: Decoded,
-        budget: Budget,
-    ) -> Result<Vec<Applied>, ApplyError> {
+        mut entry: Entry,
+        is_awaited: bool,
+    ) -> Result<Answers, ApplyError> {
+        let budget = if is_awaited { Budget::FULL } else { Budget::NONE };
         self.adopt_rules(&entry);
         let mut outcomes = Vec::new();
-        for command in std::mem::take(&mut entry.commands) {
-            let effect = self.apply_command_in_slices(&stepper, command, budget).await;
-            outcomes.push(self.outcome_of(effect)?);
+        if let Body::Keyspace(batch) = &mut entry.body {
+            for command in std::mem::take(&mut batch.commands) {
+                let effect = self.apply_command_in_slices(&stepper, command, budget).await;
+                outcomes.push(self.outcome_of(effect)?);
+            }
         }
-        self.finish_entry(at, &entry, |_| short_keys_max() as u64);
-        Ok(outcomes)
+        self.finish_commands(at, &entry, |_| short_keys_max() as u64);
+        Ok(Answers::Keyspace(outcomes))
     }
 
     async fn apply_command_in_slices(
@@ -132,21 +109,24 @@ impl ShardStore {
         stepper.count(named + walked, 0).await;
         if walked <= short_keys_max() {
             drop(self.cache_compared(std::slice::from_ref(&command)));
-            return self.apply_write(self.permitted(command)?, budget);
+            return self.apply_write(self.permitted(&command)?, budget);
         }
-        match self.permitted(command)? {
+        self.permitted(&command)?;
+        match command.write.ok_or(Error::Malformed)? {
             Write::Op(op) => self
                 .execute_in_slices(stepper, op, budget)
                 .await
                 .map(Effect::Executed),
             Write::Revoke(revoke) => {
                 let id = revoke.id;
-                self.end_lease_in_slices(stepper, id.cast_unsigned(), move |state| state.revoke(id))
-                    .await?
+                self.end_lease_in_slices(stepper, id.cast_unsigned(), move |state, inputs| {
+                    state.revoke(id, inputs)
+                })
+                .await?
             }
-            Write::Load(load) => self.import_in_slices(stepper, Loading::new(load)).await,
-            Write::Replay(replay) => self.import_in_slices(stepper, Replaying::new(replay)).await,
-            other => self.apply_write(other, budget),
+            Write::Load(load) => self.import_in_slices(stepper, Loading::new(&load)).await,
+            Write::Replay(replay) => self.import_in_slices(stepper, Replaying::new(&replay)).await,
+            other => self.apply_write(&other, budget),
         }
     }
 

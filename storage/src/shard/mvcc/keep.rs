@@ -6,7 +6,7 @@
 //! [`Stamp::keeps_revision`]: crate::shard::ttl::Stamp::keeps_revision
 
 use super::sweep::INDEX_ROW_BYTES;
-use crate::shard::command::Batch;
+use crate::shard::entry::Entry;
 use crate::shard::machine::State;
 use crate::shard::rules::Rules;
 use crate::shard::store::ShardStore;
@@ -19,15 +19,15 @@ const HISTORY_BYTES_MAX: u64 = 512 << 20;
 const OVERDUE_MS: u64 = 120_000;
 
 impl State {
-    /// Notes the term of a batch, and returns the revision that it keeps for another period, if any. Call it before
-    /// the batch advances the clock.
-    pub(in crate::shard) fn note_batch(&mut self, batch: &Batch, term: u64) -> Option<u64> {
-        let (floor, stamp) = (self.retention.floor(), batch.stamp.unwrap_or_default());
+    /// Notes the term of an entry, and returns the revision that it keeps for another period, if any. Call it
+    /// before the entry advances the clock.
+    pub(in crate::shard) fn note_entry(&mut self, entry: &Entry, term: u64) -> Option<u64> {
+        let (floor, stamp) = (self.retention.floor(), entry.stamp().copied().unwrap_or_default());
         if self.rules < Rules::V9 || self.limits.is_keyspace() {
             return stamp.keeps_revision;
         }
         // The history would otherwise expire with this entry, before any watch could catch up.
-        let keeps_all = self.is_outage(term, batch.stamped_ms)
+        let keeps_all = self.is_outage(term, entry.stamped_ms)
             && !stamp.has_large_history
             && floor < self.revision
             && self.retention.may_keep(floor, self.clock_ms);

@@ -19,11 +19,9 @@ use super::scan::ScanOrder;
 use crate::seeded_bug;
 use crate::shard::command::KeyRun;
 use crate::shard::entity::fits_revision;
-use crate::shard::intents::ReadSpan;
 use crate::shard::machine::State;
 use crate::shard::record::Row;
-use crate::shard::sliced::DeferredScans;
-use crate::shard::staged::{Decoded, is_hidden};
+use crate::shard::staged::is_hidden;
 
 /// Whose keys a list has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,18 +48,10 @@ pub(crate) struct KeyList {
 /// The lists of an index. All are empty between two entries.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lists {
-    /// For the next change, which need not use them.
-    pub(crate) prepared: Vec<KeyList>,
-    /// The ranges that the next change validates, and whether each still holds.
-    pub(crate) validated: Vec<(ReadSpan, bool)>,
-    /// The staged keys of the next change, except those that have arrived.
-    pub(crate) decoded: Option<Decoded>,
-    /// How many are recorded ahead of that change, at its revision.
+    /// How many staged keys are recorded ahead of the next change, at its revision.
     pub(crate) arrived: usize,
     /// Until that change, the last revision that anybody sees.
     pub(crate) published: Option<u64>,
-    /// If present, the next change leaves its scans here.
-    pub(crate) scans: Option<DeferredScans>,
     /// Ascending in revision. None is empty.
     unrecorded: VecDeque<Unrecorded>,
     /// Versions that later changes have ended. They wait, since the queue of the dying ascends.
@@ -131,15 +121,6 @@ impl Lists {
     #[inline]
     pub(super) fn published(&self) -> u64 {
         self.published.unwrap_or(u64::MAX)
-    }
-
-    pub(crate) fn get(&self, target: &Target) -> Option<&KeyList> {
-        self.prepared.iter().find(|list| list.target == *target)
-    }
-
-    pub(crate) fn take(&mut self, target: &Target) -> Option<KeyList> {
-        let at = self.prepared.iter().position(|list| list.target == *target)?;
-        Some(self.prepared.swap_remove(at))
     }
 }
 

@@ -1,9 +1,10 @@
 //! The values that an entry looks at, wherever they lie, and when they are read.
 //!
 //! What an entry compares decides what it does: it is read before the entry is applied. What it answers with decides nothing,
-//! and is known only once the entry is applied: `apply_batch` leaves the values out of the pairs in its outcomes, and they are
-//! put in afterwards. So no more is read than is asked for, whatever else the entry removes, and none of it under the lock of
-//! the state: a version never changes, and the view of the file that belongs to the index keeps it readable.
+//! and is known only once the entry is applied: `apply_whole` leaves the values out of the pairs in its
+//! outcomes, and they are put in afterwards. So no more is read than is asked for, whatever else the entry
+//! removes, and none of it under the lock of the state: a version never changes, and the view of the file
+//! that belongs to the index keeps it readable.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,9 @@ use bytes::Bytes;
 use super::folded::Fetched;
 use super::key::Key;
 use super::read::{Located, ReadError};
-use crate::shard::command::{Batch, Expectation, Operand, Operation};
+use crate::shard::command::{Expectation, Operand, Operation};
+use crate::shard::entry::Entry;
+use crate::shard::inputs::Inputs;
 use crate::shard::machine::{KeyValue, Outcome, OutcomeKind, State};
 use crate::shard::put::NUMBER_BYTES_MAX;
 use crate::shard::results::Results;
@@ -25,17 +28,18 @@ use crate::shard::transaction::Acted;
 pub(in crate::shard) type StoredValues = BTreeMap<(Bytes, u64), Bytes>;
 
 impl ShardStore {
-    /// Reads what a batch compares, and adds the folded keys that it names to `fetched`.
+    /// Reads what an entry compares into `inputs`, and adds the folded keys that it names to `fetched`.
     pub(in crate::shard) fn read_compared(
         &self,
-        batch: &Batch,
+        entry: &Entry,
+        inputs: &mut Inputs,
         fetched: &mut Fetched,
-    ) -> Result<StoredValues, ReadError> {
+    ) -> Result<(), ReadError> {
         let located: Vec<(Located, usize)> = self.shared.read_index_with(fetched, |inner| {
             if inner.state.keys.base().is_some() {
-                inner.state.touch_keys(batch);
+                inner.state.touch_keys(entry, inputs);
             }
-            let compared = versions_compared(&inner.state, batch).into_iter();
+            let compared = versions_compared(&inner.state, entry, inputs).into_iter();
             Ok(compared
                 .map(|((key, revision), bytes)| (inner.locate(&key, revision), bytes))
                 .collect())
@@ -46,7 +50,8 @@ impl ShardStore {
             let beginning = value.get(..bytes).map(Bytes::copy_from_slice);
             Ok((name, beginning.unwrap_or(value)))
         };
-        located.into_iter().map(read).collect()
+        inputs.stored = located.into_iter().map(read).collect::<Result<_, ReadError>>()?;
+        Ok(())
     }
 
     /// Puts the values into the pairs that an entry answers with.
@@ -121,12 +126,12 @@ impl Acted {
 
 /// The versions that a batch unpacks, adds to or compares by their values, as far as they exist before it, and how many bytes decide: one more than
 /// they are compared with.
-fn versions_compared(state: &State, batch: &Batch) -> BTreeMap<(Key, u64), usize> {
-    let mutations = batch.mutations.iter().flatten();
+fn versions_compared(state: &State, entry: &Entry, inputs: &Inputs) -> BTreeMap<(Key, u64), usize> {
+    let mutations = entry.mutations().iter().flatten();
     let staged = mutations
         .clone()
         .filter_map(|it| it.entity.as_ref()?.staged.as_ref())
-        .filter(|_| state.keys.lists.decoded.is_none());
+        .filter(|_| inputs.staged.is_none());
     let chunks = Vec::from_iter(staged.flat_map(StagedKeys::keys));
     let operations = mutations.filter_map(|mutation| mutation.operation.as_ref());
     let mut compared = BTreeMap::new();

@@ -7,11 +7,10 @@
 use bytes::Bytes;
 
 use super::split::Split;
-use crate::shard::command::Batch;
 use crate::shard::copy_on_write::CopyOnWrite;
 use crate::shard::intents::Intents;
 use crate::shard::lease::Leases;
-use crate::shard::machine::{State, begin_batch, finish_batch};
+use crate::shard::machine::{State, begin_entry, finish_entry};
 use crate::shard::mvcc::fresh::DividedRows;
 use crate::shard::mvcc::index::DividedIndex;
 use crate::shard::request_ids::RequestIds;
@@ -19,7 +18,7 @@ use crate::shard::session::Sessions;
 use crate::shard::sliced::{Stepper, short_keys_max, stride};
 use crate::shard::store::Inner;
 use crate::shard::ttl::DividedDeadlines;
-use crate::shard::{ApplyError, Outcome, Position, ShardStore};
+use crate::shard::{Answers, ApplyError, Entry, Position, ShardStore};
 use crate::slice::guard;
 
 /// A split in the making. Afterwards it holds what the split has replaced, which takes long to free.
@@ -106,12 +105,12 @@ impl ShardStore {
         self,
         stepper: Stepper,
         at: Position,
-        batch: Batch,
+        entry: Entry,
         split: Split,
-    ) -> Result<Vec<Outcome>, ApplyError> {
+    ) -> Result<Answers, ApplyError> {
         let (mut division, mut outcomes) = (Division::of(&split), Vec::new());
         self.shared.write().is_resharding = true;
-        begin_batch(&mut self.shared.write().state, at, &batch);
+        begin_entry(&mut self.shared.write().state, at, &entry);
         loop {
             let keys = division.advance(&mut self.shared.write().state);
             if keys == 0 {
@@ -125,10 +124,10 @@ impl ShardStore {
         division.tables = Some(tables.divide(&split.key));
         stepper.count(items, 0).await;
         let mut inner = self.shared.write();
-        finish_batch(&mut inner.state, at, &batch, &mut outcomes);
+        finish_entry(&mut inner.state, at, &entry, &mut outcomes);
         inner.split(&split, &mut division, self.shared.owner.replica_id);
         (inner.is_resharding, inner.folding.is_splitting) = (false, false);
         drop(inner);
-        Ok(outcomes)
+        Ok(Answers::Native(outcomes))
     }
 }

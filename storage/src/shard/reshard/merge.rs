@@ -12,14 +12,13 @@
 //! them before the freeze (see `intake`). The entry itself changes memory only (see `union`). After a crash they are copied
 //! again, so the frozen replica is needed until a checkpoint covers the entry.
 
-use bytes::Bytes;
 use prost::Message;
 
 use super::intake::Intake;
 use super::union::Union;
 use crate::failpoint;
 use crate::shard::checkpoint::CaptureError;
-use crate::shard::command::{decode_batch, is_merge_step};
+use crate::shard::entry::{Body, Entry};
 use crate::shard::file::OpenShardError;
 use crate::shard::machine::{Outcome, OutcomeKind, Refusal, ShardRange, State};
 use crate::shard::store::{Activity, CreateShardError, Inner, ShardStore};
@@ -140,18 +139,13 @@ impl ShardStore {
         self.shared.read().state.map_version_min
     }
 
-    /// What the entry with this payload would absorb; `None`: nothing, or it will be refused.
-    pub fn absorbs(&self, payload: &Bytes) -> Option<Absorb> {
-        if !is_merge_step(payload) {
+    /// What the entry would absorb; `None`: nothing, or it will be refused.
+    pub fn absorbs(&self, entry: &Entry) -> Option<Absorb> {
+        let Body::Merge(MergeStep::Absorb(absorb)) = entry.body else {
             return None;
-        }
-        match decode_batch(payload.clone()).ok()?.merge? {
-            MergeStep::Absorb(absorb) => {
-                let accepted = self.shared.read().state.check_absorb(&absorb).is_ok();
-                accepted.then_some(absorb)
-            }
-            MergeStep::Freeze(_) | MergeStep::Thaw(_) => None,
-        }
+        };
+        let accepted = self.shared.read().state.check_absorb(&absorb).is_ok();
+        accepted.then_some(absorb)
     }
 
     /// Copies what the next entry absorbs into this replica's file, unless an [`Intake`] has. Until the entry is
@@ -270,9 +264,10 @@ impl State {
         }
     }
 
-    /// Whether a batch has an effect on a frozen shard.
-    pub(in crate::shard) fn is_thawed_by(&self, batch: &crate::shard::command::Batch) -> bool {
-        matches!(&batch.merge, Some(MergeStep::Thaw(thaw)) if thaw.r#gen.checked_add(1) == Some(self.range.r#gen))
+    /// Whether an entry has an effect on a frozen shard.
+    pub(in crate::shard) fn is_thawed_by(&self, entry: &Entry) -> bool {
+        matches!(&entry.body, Body::Merge(MergeStep::Thaw(thaw))
+            if thaw.r#gen.checked_add(1) == Some(self.range.r#gen))
     }
 
     /// Applies an entry to a frozen shard: nothing but the position changes, so that all replicas hold the same whatever
@@ -280,16 +275,15 @@ impl State {
     pub(in crate::shard) fn stay_frozen(
         &mut self,
         at: crate::shard::machine::Position,
-        batch: &crate::shard::command::Batch,
+        entry: &Entry,
     ) -> Vec<Outcome> {
         self.applied = Some(at);
-        let others = [
-            !batch.ended_leases.is_empty(),
-            batch.split.is_some(),
-            batch.merge.is_some(),
-            batch.new_group.is_some(),
-        ];
-        let count = batch.mutations.len() + others.into_iter().filter(|is_there| *is_there).count();
+        let count = match &entry.body {
+            Body::Mutations(batch) => batch.mutations.len(),
+            Body::EndedLeases(ended) => usize::from(!ended.is_empty()),
+            Body::Split(_) | Body::Merge(_) | Body::NewGroup(_) => 1,
+            Body::Keyspace(_) | Body::Scrub(_) | Body::Upkeep(_) | Body::Erase(_) | Body::Limits(_) => 0,
+        };
         vec![self.refused(Refusal::StaleRange); count]
     }
 

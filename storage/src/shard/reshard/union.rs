@@ -9,11 +9,10 @@
 use std::mem::{swap, take};
 
 use super::merge::MergeStep;
-use crate::shard::command::Batch;
-use crate::shard::machine::{State, begin_batch, finish_batch};
+use crate::shard::machine::{State, begin_entry, finish_entry};
 use crate::shard::sliced::{Stepper, short_keys_max};
 use crate::shard::store::Inner;
-use crate::shard::{ApplyError, Outcome, Position, ShardStore};
+use crate::shard::{Answers, ApplyError, Entry, Position, ShardStore};
 use crate::slice::guard;
 
 /// A state of which only the tables count. After the merge it holds those that were replaced, which take long to free.
@@ -81,24 +80,24 @@ impl ShardStore {
         self,
         stepper: Stepper,
         at: Position,
-        batch: Batch,
-    ) -> Result<Vec<Outcome>, ApplyError> {
+        entry: Entry,
+    ) -> Result<Answers, ApplyError> {
         let (mut dowry, mut union) = {
             let mut inner = self.shared.write();
             let dowry = inner.dowry.take().ok_or(ApplyError::Unprepared)?;
             inner.is_resharding = true;
-            begin_batch(&mut inner.state, at, &batch);
+            begin_entry(&mut inner.state, at, &entry);
             (dowry, Union::of(&inner.state))
         };
         guard::end_step();
         let items = union.absorb(&mut dowry.state);
         stepper.count(items, 0).await;
         let (mut inner, mut outcomes) = (self.shared.write(), Vec::new());
-        finish_batch(&mut inner.state, at, &batch, &mut outcomes);
+        finish_entry(&mut inner.state, at, &entry, &mut outcomes);
         inner.absorb_united(dowry, &mut union);
         (inner.is_resharding, inner.folding.is_splitting) = (false, false);
         drop(inner);
-        Ok(outcomes)
+        Ok(Answers::Native(outcomes))
     }
 }
 

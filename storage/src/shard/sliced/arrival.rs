@@ -6,19 +6,25 @@
 use std::sync::Arc;
 
 use super::{Stepper, stride};
-use crate::shard::command::{Act, Batch, Mutation, Operation, Put};
+use crate::shard::command::{Act, Mutation, Operation, Put};
 use crate::shard::entity::SHARED_REVISION_KEYS_MAX;
+use crate::shard::inputs::Inputs;
 use crate::shard::machine::State;
 use crate::shard::mvcc::folded::Fetched;
 use crate::shard::prefetch::acts_of;
 use crate::shard::staged::{CHUNK_BYTES_MAX, CONFLICT, Decoded, Decoder};
-use crate::shard::{OutcomeKind, ReadError, Refusal, ShardStore, StagedKeys};
+use crate::shard::{Entry, OutcomeKind, ReadError, Refusal, ShardStore, StagedKeys};
 use crate::slice::BYTES_MAX;
 
 impl ShardStore {
-    /// Prepares the staged keys, if the only mutation of the batch has any. Its lists must be prepared.
-    pub(super) async fn let_arrive(&self, stepper: &Stepper, alone: &Batch) -> Result<(), ReadError> {
-        let Some(mutation) = &alone.mutations[0] else {
+    /// Prepares the staged keys, if the only mutation of the entry has any. `inputs` must have its lists.
+    pub(super) async fn let_arrive(
+        &self,
+        stepper: &Stepper,
+        alone: &Entry,
+        inputs: &mut Inputs,
+    ) -> Result<(), ReadError> {
+        let Some(mutation) = &alone.mutations()[0] else {
             return Ok(());
         };
         let entity = mutation.entity.as_ref();
@@ -32,9 +38,9 @@ impl ShardStore {
             }
             None => Err(CONFLICT),
         };
-        self.shared.write().state.keys.lists.decoded = Some(decoded.clone());
+        inputs.staged = Some(decoded.clone());
         let Ok(puts) = decoded else { return Ok(()) };
-        if !self.may_record_ahead(alone, mutation)? {
+        if !self.may_record_ahead(alone, mutation, inputs)? {
             return Ok(());
         }
         let (mut rest, mut left) = (&puts[..], Vec::new());
@@ -48,7 +54,7 @@ impl ShardStore {
             rest = &rest[count..];
             stepper.count(count, bytes).await;
         }
-        self.shared.write().state.keys.lists.decoded = Some(Ok(Arc::new(left)));
+        inputs.staged = Some(Ok(Arc::new(left)));
         Ok(())
     }
 
@@ -83,13 +89,18 @@ impl ShardStore {
         Ok(puts)
     }
 
-    fn may_record_ahead(&self, alone: &Batch, mutation: &Mutation) -> Result<bool, ReadError> {
+    fn may_record_ahead(
+        &self,
+        alone: &Entry,
+        mutation: &Mutation,
+        inputs: &mut Inputs,
+    ) -> Result<bool, ReadError> {
         let mut fetched = Fetched::default();
-        let stored = self.read_compared(alone, &mut fetched)?;
+        self.read_compared(alone, inputs, &mut fetched)?;
         self.change_with(&mut fetched, |inner| {
             let state = &mut inner.state;
-            alone.operations().all(|it| state.commutes_with_staged(it))
-                && state.will_unpack(mutation, &stored)
+            alone.operations().all(|it| commutes_with_staged(it, inputs))
+                && state.will_unpack(mutation, inputs)
         })
     }
 
@@ -134,19 +145,19 @@ impl State {
         }
         bytes
     }
+}
 
-    /// Whether staged keys can precede the commit's own writes. They get its last revision, and the deletion of a large
-    /// entity takes several. They may also raise the numbers of its appends.
-    fn commutes_with_staged(&self, operation: &Operation) -> bool {
-        let mut ranges = acts_of(operation).filter_map(|act| match act {
-            Act::DeleteRange(range) => Some(self.keys.lists.get(&range.target())),
-            _ => None,
-        });
-        acts_of(operation).count() <= SHARED_REVISION_KEYS_MAX
-            && !acts_of(operation).any(Act::is_append)
-            && ranges
-                .next()
-                .is_none_or(|list| list.is_some_and(|list| list.is_one_piece()))
-            && ranges.next().is_none()
-    }
+/// Whether staged keys can precede the commit's own writes. They get its last revision, and the deletion of a
+/// large entity takes several. They may also raise the numbers of its appends.
+fn commutes_with_staged(operation: &Operation, inputs: &Inputs) -> bool {
+    let mut ranges = acts_of(operation).filter_map(|act| match act {
+        Act::DeleteRange(range) => Some(inputs.list(&range.target())),
+        _ => None,
+    });
+    acts_of(operation).count() <= SHARED_REVISION_KEYS_MAX
+        && !acts_of(operation).any(Act::is_append)
+        && ranges
+            .next()
+            .is_none_or(|list| list.is_some_and(|list| list.is_one_piece()))
+        && ranges.next().is_none()
 }

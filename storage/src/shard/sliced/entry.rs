@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use crate::shard::store::Activity;
-use crate::shard::{ApplyError, Position, ShardStore, cached};
+use crate::shard::{Answers, ApplyError, Position, ShardStore, cached};
 use crate::slice::{Slice, keys_max};
 
 /// The keys that an entry's ranges and leases may have if it is applied whole, which passes them several times.
@@ -22,25 +22,25 @@ pub(in crate::shard) fn stride() -> usize {
 
 /// An entry that is applied by calling [`SlicedEntry::step`] until it breaks. Until the first call it has changed nothing.
 #[must_use = "it does nothing between its steps"]
-pub struct SlicedEntry<T> {
+pub struct SlicedEntry {
     store: ShardStore,
     /// `None` once it has begun.
     at: Option<Position>,
     stepper: Stepper,
-    work: Pin<Box<dyn Future<Output = Result<T, ApplyError>> + Send>>,
+    work: Pin<Box<dyn Future<Output = Result<Answers, ApplyError>> + Send>>,
 }
 
 /// The slice of the step that is running.
 #[derive(Clone, Default)]
 pub(in crate::shard) struct Stepper(Arc<Mutex<Slice>>);
 
-impl<T> SlicedEntry<T> {
+impl SlicedEntry {
     /// `work` pauses through `stepper` only, and sets the applied position when it ends.
     pub(in crate::shard) fn new(
         store: &ShardStore,
         at: Position,
         stepper: Stepper,
-        work: impl Future<Output = Result<T, ApplyError>> + Send + 'static,
+        work: impl Future<Output = Result<Answers, ApplyError>> + Send + 'static,
     ) -> Self {
         Self {
             store: store.clone(),
@@ -51,7 +51,7 @@ impl<T> SlicedEntry<T> {
     }
 
     /// Does the next slice, and may read the disk. After an error the replica stops.
-    pub fn step(&mut self, slice: &mut Slice) -> ControlFlow<Result<T, ApplyError>> {
+    pub fn step(&mut self, slice: &mut Slice) -> ControlFlow<Result<Answers, ApplyError>> {
         let shared = &self.store.shared;
         let _turn = shared.turn();
         if let Some(at) = self.at.take() {
@@ -74,9 +74,8 @@ impl<T> SlicedEntry<T> {
         ControlFlow::Break(result)
     }
 
-    /// Does all slices on this thread.
-    pub(in crate::shard) fn finish(mut self) -> Result<T, ApplyError> {
-        cached::will_block()?;
+    /// Does all slices on this thread, which must be one that may block.
+    pub(in crate::shard) fn finish(mut self) -> Result<Answers, ApplyError> {
         loop {
             if let ControlFlow::Break(result) = self.step(&mut Slice::default()) {
                 return result;

@@ -5,17 +5,19 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{DeferredScans, SlicedEntry, Stepper, short_keys_max, stride};
-use crate::shard::command::{Act, Action, Batch, EndedLease, Mutation, Operation, decode_batch};
+use super::{DeferredScans, Stepper, short_keys_max, stride};
+use crate::shard::command::{Act, Action, EndedLease, Mutation, Operation};
+use crate::shard::entry::{Body, Entry};
+use crate::shard::inputs::Inputs;
 use crate::shard::intents::{Part, ReadSpan, StepKind, StepOutcome};
-use crate::shard::machine::{State, begin_batch, done, finish_batch};
+use crate::shard::machine::{State, begin_entry, done, finish_entry};
 use crate::shard::mvcc::folded::Fetched;
 use crate::shard::mvcc::listed::Target;
 use crate::shard::mvcc::read::Located;
 use crate::shard::prefetch::acts_of;
 use crate::shard::results::Results;
 use crate::shard::store::Inner;
-use crate::shard::{ApplyError, Outcome, OutcomeKind, Position, ReadError, ShardStore, bounds};
+use crate::shard::{Answers, ApplyError, Outcome, OutcomeKind, Position, ReadError, ShardStore, bounds};
 use crate::slice::keys_max;
 
 /// The least that a staged key takes when it is encoded.
@@ -25,89 +27,60 @@ const STAGED_KEY_BYTES_MIN: u64 = 8;
 type Deletable = (Target, u64);
 
 impl ShardStore {
-    /// The entry in slices, if it is too long for one step. It may read the disk. Errors are left for
-    /// [`ShardStore::apply`] to meet. Unless the entry `is_awaited`, its outcomes have no pairs.
-    pub fn sliced(
+    /// Whether an entry's mutations or ended leases are too long for one step.
+    pub(in crate::shard) fn has_long_writes(
         &self,
-        at: Position,
-        payload: &Bytes,
-        is_awaited: bool,
-    ) -> Option<SlicedEntry<Vec<Outcome>>> {
-        let batch = decode_batch(payload.clone()).ok()?;
-        let results = if is_awaited { Results::FULL } else { Results::NONE };
-        let is_long = self.is_long(&batch, &mut Fetched::default()).ok()?;
-        is_long.then(|| self.slice_batch(at, batch, results))
-    }
-
-    /// Takes no lock for a short batch that names all of its keys.
-    pub(in crate::shard) fn is_long(&self, batch: &Batch, fetched: &mut Fetched) -> Result<bool, ReadError> {
-        let named: usize = batch.operations().map(|it| acts_of(it).count().max(1)).sum();
+        entry: &Entry,
+        fetched: &mut Fetched,
+    ) -> Result<bool, ReadError> {
+        let named: usize = entry.operations().map(|it| acts_of(it).count().max(1)).sum();
         let is_staged = |it: &Mutation| it.entity.as_ref().is_some_and(|entity| entity.staged.is_some());
-        let has_ranges = batch
+        let has_ranges = entry
             .operations()
             .any(|it| may_delete_many(it) || resolves(it) || scans(it))
-            || ranges_read(batch).next().is_some()
-            || batch.mutations.iter().flatten().any(is_staged);
-        let reshards = batch.split.is_some() || batch.merge.is_some();
-        if named <= keys_max() && batch.ended_leases.is_empty() && !has_ranges && !reshards {
+            || ranges_read(entry).next().is_some()
+            || entry.mutations().iter().flatten().any(is_staged);
+        if named <= keys_max() && entry.ended_leases().is_empty() && !has_ranges {
             return Ok(false);
         }
         self.shared.read_index_with(fetched, |inner| {
-            Ok(match (&batch.split, &batch.merge) {
-                _ if inner.state.is_frozen => false,
-                (Some(split), _) => inner.is_long_split(split),
-                (None, Some(step)) => inner.is_long_merge(step),
-                (None, None) => named > keys_max() || inner.state.visits_many(batch),
-            })
+            Ok(!inner.state.is_frozen && (named > keys_max() || inner.state.visits_many(entry)))
         })
     }
 
-    pub(in crate::shard) fn slice_batch(
-        &self,
-        at: Position,
-        batch: Batch,
-        results: Results,
-    ) -> SlicedEntry<Vec<Outcome>> {
-        let stepper = Stepper::default();
-        if let Some(split) = batch.split.clone() {
-            let work = self.clone().split_in_slices(stepper.clone(), at, batch, split);
-            return SlicedEntry::new(self, at, stepper, work);
-        }
-        if batch.merge.is_some() {
-            let work = self.clone().merge_in_slices(stepper.clone(), at, batch);
-            return SlicedEntry::new(self, at, stepper, work);
-        }
-        let work = self.clone().apply_in_slices(stepper.clone(), at, batch, results);
-        SlicedEntry::new(self, at, stepper, work)
-    }
-
-    async fn apply_in_slices(
+    pub(in crate::shard) async fn apply_in_slices(
         self,
         stepper: Stepper,
         at: Position,
-        mut batch: Batch,
+        mut entry: Entry,
         mut results: Results,
-    ) -> Result<Vec<Outcome>, ApplyError> {
-        begin_batch(&mut self.shared.write().state, at, &batch);
+    ) -> Result<Answers, ApplyError> {
+        begin_entry(&mut self.shared.write().state, at, &entry);
+        // What stays in the entry is left for its last step.
+        let (mutations, ended_leases) = match &mut entry.body {
+            Body::Mutations(batch) => (std::mem::take(&mut batch.mutations), Vec::new()),
+            Body::EndedLeases(ended) => (Vec::new(), std::mem::take(ended)),
+            _ => (Vec::new(), Vec::new()),
+        };
         let mut outcomes = Vec::new();
-        for mutation in std::mem::take(&mut batch.mutations) {
+        for mutation in mutations {
             let mut outcome = self.mutate_in_slices(&stepper, mutation, results).await?;
             results.charge(&mut outcome);
             outcomes.push(outcome);
         }
         let mut has_ended: Option<bool> = None;
-        for lease in std::mem::take(&mut batch.ended_leases) {
+        for lease in ended_leases {
             has_ended = has_ended.max(Some(self.expire_in_slices(&stepper, lease).await?));
         }
         let mut fetched = Fetched::default();
-        self.read_compared(&batch, &mut fetched)?;
+        self.read_compared(&entry, &mut Inputs::default(), &mut fetched)?;
         self.change_with(&mut fetched, |inner| {
             outcomes.extend(has_ended.map(|any| inner.state.executed(done(any))));
-            finish_batch(&mut inner.state, at, &batch, &mut outcomes);
+            finish_entry(&mut inner.state, at, &entry, &mut outcomes);
             inner.folding.is_splitting = false;
             inner.sweep_behind_entry(&self.shared.sweep, short_keys_max() as u64);
         })?;
-        Ok(outcomes)
+        Ok(Answers::Native(outcomes))
     }
 
     async fn mutate_in_slices(
@@ -116,34 +89,27 @@ impl ShardStore {
         mutation: Option<Mutation>,
         results: Results,
     ) -> Result<Outcome, ReadError> {
-        let alone = Batch {
-            mutations: vec![mutation],
-            ..Batch::empty(0)
-        };
-        let mut lists = Vec::new();
+        let (alone, mut inputs) = (Entry::alone(mutation), Inputs::default());
         for (target, keys_max) in self.deletable(&alone)? {
             let list = self.list(stepper, target, &[], keys_max).await?;
             if list.count() <= keys_max {
-                lists.push(list);
+                inputs.lists.push(list);
             }
         }
-        let mut validated = Vec::new();
         for read in self.ranges_to_validate(&alone) {
             let is_unchanged = self.validate_in_slices(stepper, &read).await;
-            validated.push((read, is_unchanged));
+            inputs.validated.push((read, is_unchanged));
             if !is_unchanged {
                 break;
             }
         }
-        self.shared.write().state.keys.lists.validated = validated;
-        self.shared.write().state.keys.lists.prepared = lists;
-        self.let_arrive(stepper, &alone).await?;
+        self.let_arrive(stepper, &alone, &mut inputs).await?;
         // Each of them ends in slices of its own, if the resolution is executed.
         let ending = match alone.operations().any(resolves) {
             true => std::mem::take(&mut self.shared.write().state.intents.ending),
             false => BTreeMap::new(),
         };
-        let (mut outcome, located, deferred) = self.mutate(&alone, results)?;
+        let (mut outcome, located, deferred) = self.mutate(&alone, inputs, results)?;
         let named = alone.operations().flat_map(acts_of).count();
         stepper.count(named, 0).await;
         self.record_deletions(stepper).await?;
@@ -180,7 +146,7 @@ impl ShardStore {
     }
 
     /// None if the step fails before it visits a key. Spans that overlap could name the same keys a thousand times.
-    fn ranges_to_validate(&self, alone: &Batch) -> Vec<ReadSpan> {
+    fn ranges_to_validate(&self, alone: &Entry) -> Vec<ReadSpan> {
         let has_obstacle = parts(alone).any(|part| self.shared.read().state.obstacle(&part.reads).is_some());
         Vec::from_iter(ranges_read(alone).filter(|_| !has_obstacle).cloned())
     }
@@ -206,48 +172,47 @@ impl ShardStore {
         (flow, keys)
     }
 
-    fn deletable(&self, batch: &Batch) -> Result<Vec<Deletable>, ReadError> {
-        self.shared.read_index(|inner| Ok(inner.state.deletable(batch)))
+    fn deletable(&self, entry: &Entry) -> Result<Vec<Deletable>, ReadError> {
+        self.shared.read_index(|inner| Ok(inner.state.deletable(entry)))
     }
 
-    /// Applies the only mutation of a batch, with the lists that were prepared for it.
+    /// Applies the only mutation of an entry. Inputs that it leaves unused are freed without the shard's
+    /// lock.
     fn mutate(
         &self,
-        alone: &Batch,
+        alone: &Entry,
+        mut inputs: Inputs,
         mut results: Results,
     ) -> Result<(Outcome, Vec<Located>, Option<DeferredScans>), ReadError> {
-        if alone.operations().any(scans) {
-            self.shared.write().state.keys.lists.scans = Some(DeferredScans::default());
-        }
+        inputs.scans = alone.operations().any(scans).then(DeferredScans::default);
         let mut fetched = Fetched::default();
-        let stored = self.read_compared(alone, &mut fetched)?;
-        let (answered, published, _unused) = self.change_with(&mut fetched, |inner| {
+        self.read_compared(alone, &mut inputs, &mut fetched)?;
+        let (outcome, located, published) = self.change_with(&mut fetched, |inner| {
             let published = inner.state.keys.lists.published.take();
             let mut outcome = inner
                 .state
-                .answer(alone.mutations[0].as_ref(), &stored, &mut results);
+                .answer(alone.mutations()[0].as_ref(), &mut inputs, &mut results);
             let located = inner.locate_answers(std::slice::from_mut(&mut outcome));
-            let lists = &mut inner.state.keys.lists;
-            lists.validated.clear();
-            lists.arrived = 0;
-            let unused = (std::mem::take(&mut lists.prepared), lists.decoded.take());
-            ((outcome, located, lists.scans.take()), published, unused)
+            inner.state.keys.lists.arrived = 0;
+            (outcome, located, published)
         })?;
         assert!(
-            published.is_none_or(|revision| answered.0.revision == revision + 1),
+            published.is_none_or(|revision| outcome.revision == revision + 1),
             "shard {} recorded staged keys above revision {published:?}, but their commit ended at {}",
             self.shard_id(),
-            answered.0.revision
+            outcome.revision
         );
-        Ok(answered)
+        Ok((outcome, located, inputs.scans))
     }
 
     async fn expire_in_slices(&self, stepper: &Stepper, lease: EndedLease) -> Result<bool, ReadError> {
-        let expire = move |state: &mut State| state.expire_lease(lease.id, lease.renewals);
+        let expire = move |state: &mut State, inputs: &mut Inputs| {
+            state.expire_lease(lease.id, lease.renewals, inputs)
+        };
         let is_locked = self.shared.read().state.is_lease_locked(lease.id);
         if is_locked {
             stepper.count(stride(), 0).await;
-            return Ok(expire(&mut self.shared.write().state));
+            return Ok(expire(&mut self.shared.write().state, &mut Inputs::default()));
         }
         self.end_lease_in_slices(stepper, lease.id, expire).await
     }
@@ -257,15 +222,15 @@ impl ShardStore {
         &self,
         stepper: &Stepper,
         lease: u64,
-        end: impl FnOnce(&mut State) -> T,
+        end: impl FnOnce(&mut State, &mut Inputs) -> T,
     ) -> Result<T, ReadError> {
         let list = self.list(stepper, Target::Lease(lease), &[], u64::MAX).await?;
-        let (result, _unused) = self.change_with(&mut Fetched::default(), |inner| {
-            inner.state.keys.lists.prepared = vec![list];
-            (
-                end(&mut inner.state),
-                std::mem::take(&mut inner.state.keys.lists.prepared),
-            )
+        let mut inputs = Inputs {
+            lists: vec![list],
+            ..Inputs::default()
+        };
+        let result = self.change_with(&mut Fetched::default(), |inner| {
+            end(&mut inner.state, &mut inputs)
         })?;
         self.record_deletions(stepper).await?;
         Ok(result)
@@ -283,16 +248,16 @@ impl ShardStore {
     }
 }
 
-fn parts(batch: &Batch) -> impl Iterator<Item = &Part> {
-    batch.operations().filter_map(|operation| match operation {
+fn parts(entry: &Entry) -> impl Iterator<Item = &Part> {
+    entry.operations().filter_map(|operation| match operation {
         Operation::Step(step) => step.part(),
         _ => None,
     })
 }
 
-/// What the batch's steps validate, except single keys.
-fn ranges_read(batch: &Batch) -> impl Iterator<Item = &ReadSpan> {
-    parts(batch)
+/// What the entry's steps validate, except single keys.
+fn ranges_read(entry: &Entry) -> impl Iterator<Item = &ReadSpan> {
+    parts(entry)
         .flat_map(|part| &part.reads)
         .filter(|read| !read.keys().is_single())
 }
@@ -320,16 +285,16 @@ impl State {
         self.intents.ending.keys().copied().take(count)
     }
 
-    fn visits_many(&self, batch: &Batch) -> bool {
-        let read = ranges_read(batch).map(ReadSpan::keys);
+    fn visits_many(&self, entry: &Entry) -> bool {
+        let read = ranges_read(entry).map(ReadSpan::keys);
         let mut room = short_keys_max() as u64;
         let bytes_max = room * STAGED_KEY_BYTES_MIN;
-        let staged = batch
-            .mutations
+        let staged = entry
+            .mutations()
             .iter()
             .flatten()
             .map(|it| self.staged_bytes(it, bytes_max));
-        let ending = batch.operations().flat_map(|it| self.leases_ended_by(it));
+        let ending = entry.operations().flat_map(|it| self.leases_ended_by(it));
         let ending = ending.map(|lease| self.leases.key_count(lease));
         for keys in staged
             .map(|bytes| bytes.div_ceil(STAGED_KEY_BYTES_MIN))
@@ -340,7 +305,7 @@ impl State {
             }
             room -= keys;
         }
-        for act in batch.operations().flat_map(acts_of) {
+        for act in entry.operations().flat_map(acts_of) {
             let Act::Scan(scan) = act else { continue };
             let live = self.keys.live_range(&scan.start, bounds::end(&scan.end));
             let keys = live.take(self.scan_limit(scan).min(room as usize + 1)).count() as u64;
@@ -360,7 +325,7 @@ impl State {
             }
             room -= keys;
         }
-        for (target, keys_max) in self.deletable(batch) {
+        for (target, keys_max) in self.deletable(entry) {
             let keys = match &target {
                 Target::Lease(lease) => self.leases.key_count(*lease),
                 Target::Range(range) => {
@@ -377,10 +342,10 @@ impl State {
     }
 
     /// No other action of its list changes a key of a range, so a list that is made before the mutation stays right.
-    fn deletable(&self, batch: &Batch) -> Vec<Deletable> {
-        let ended = batch.ended_leases.iter();
+    fn deletable(&self, entry: &Entry) -> Vec<Deletable> {
+        let ended = entry.ended_leases().iter();
         let mut found = Vec::from_iter(ended.map(|lease| (Target::Lease(lease.id), u64::MAX)));
-        for operation in batch.operations().filter(|it| may_delete_many(it)) {
+        for operation in entry.operations().filter(|it| may_delete_many(it)) {
             if let Operation::RevokeLease(revoke) = operation {
                 found.push((Target::Lease(revoke.lease), u64::MAX));
             }

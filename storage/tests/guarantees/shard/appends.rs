@@ -182,7 +182,7 @@ fn a_key_that_is_appended_within_a_sliced_deletion_is_visible_between_the_slices
     let replace = next(&store, transaction(vec![Action { act }, append("e\0b/", b"")]));
     let (payload, before) = (entry(Rules::V9, NOW_MS, &replace), store.revision());
     let position = at(store.applied().unwrap().index + 1);
-    let (mut sliced, mut checks) = (store.sliced(position, &payload, true).unwrap(), 0);
+    let (mut sliced, mut checks) = (in_slices(&store, position, &payload).unwrap(), 0);
     while let ControlFlow::Continue(_) = sliced.step(&mut Slice::default()) {
         if store.revision() > before {
             let key = format!("e\0b/~{:016x}", store.append_floor());

@@ -20,7 +20,9 @@ use storage::shard::{
 use storage::sim_disk::SimDisk;
 use storage::slice::Slice;
 
-use super::support::{apply, at, checkpoint, identity, mutation, open_session, options, reopen};
+use super::support::{
+    apply, apply_unheard, at, checkpoint, identity, in_slices, mutation, open_session, options, reopen,
+};
 
 const PATH: &str = "/shard";
 
@@ -81,7 +83,7 @@ impl Shard {
         );
         let outcomes = self.leader.apply(at, Some(&entry)).unwrap();
         assert_eq!(
-            result_bytes(&self.follower.apply_unheard(at, Some(&entry)).unwrap()),
+            result_bytes(&apply_unheard(&self.follower, at, &entry).into_outcomes()),
             0
         );
         assert_eq!(self.leader.state_hash(), self.follower.state_hash());
@@ -298,11 +300,14 @@ fn a_sliced_step_does_not_walk_read_spans_that_overlap() {
     let prepare = shard.encode(step(0, StepKind::Prepare(part)));
     let next = at(shard.leader.applied().unwrap().index + 1);
     let entry = shard.rules.encode_batch(1, vec![prepare]);
-    let mut sliced = shard.leader.sliced(next, &entry, true).unwrap();
+    let mut sliced = in_slices(&shard.leader, next, &entry).unwrap();
     let ControlFlow::Break(outcomes) = sliced.step(&mut Slice::default()) else {
         panic!("it takes more than one slice");
     };
-    assert_eq!(outcomes.unwrap()[0].kind, OutcomeKind::Refused(Refusal::Invalid));
+    assert_eq!(
+        outcomes.unwrap().into_outcomes()[0].kind,
+        OutcomeKind::Refused(Refusal::Invalid)
+    );
 }
 
 #[test]

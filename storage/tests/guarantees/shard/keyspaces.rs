@@ -12,7 +12,9 @@ use storage::shard::keyspace::{Error, Interval, Previous, encode_entry};
 use storage::shard::{Limits, Rules, ShardIdentity, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
 
-use super::support::{at, checkpoint, identity, install_snapshot, options, reopen};
+use super::support::{
+    apply_awaited, apply_unheard, at, checkpoint, identity, install_snapshot, of_commands, options, reopen,
+};
 
 const PATH: &str = "/keyspace";
 const LOADED: i64 = 50;
@@ -46,7 +48,7 @@ fn write(store: &ShardStore, rules: Rules, write: Write) {
     };
     let entry = rules.encode_entry(0, vec![command.encode_to_vec().into()]);
     let next = at(store.applied().map_or(1, |applied| applied.index + 1));
-    assert!(store.apply_commands(next, &entry).unwrap()[0].effect.is_ok());
+    assert!(of_commands(apply_awaited(store, next, &entry))[0].effect.is_ok());
 }
 
 /// Five keys are written, and deleted at revision 7.
@@ -270,8 +272,8 @@ fn checkpoints_restarts_and_snapshots_change_nothing() {
                     .map(|_| command(&mut rng, index, leader.revision()))
                     .collect(),
             );
-            leader.apply_commands(at(index), &entry).unwrap();
-            follower.replay_commands(at(index), &entry).unwrap();
+            apply_awaited(&leader, at(index), &entry);
+            apply_unheard(&follower, at(index), &entry);
             if index >= 3 && rng.random_ratio(3, 4) {
                 continue;
             }
@@ -292,16 +294,12 @@ fn checkpoints_restarts_and_snapshots_change_nothing() {
 #[test]
 fn a_changed_retention_counts_from_its_entry_and_travels_with_copies() {
     let store = deleted(Rules::V6, 1);
-    store
-        .replay_commands(at(7), &Rules::V6.encode_retention(900, 5_000))
-        .unwrap();
+    apply_unheard(&store, at(7), &Rules::V6.encode_retention(900, 5_000));
     checkpoint(&store);
     let copy = install_copy(&store, Arc::new(SimDisk::new(2)));
     for store in [store, copy] {
         for (index, stamped_ms, compacted) in [(8, 5_899, 0), (9, 5_900, 7)] {
-            store
-                .replay_commands(at(index), &Rules::V6.encode_entry(stamped_ms, Vec::new()))
-                .unwrap();
+            apply_unheard(&store, at(index), &Rules::V6.encode_entry(stamped_ms, Vec::new()));
             assert_eq!(store.revisions().compacted, compacted);
         }
     }
@@ -327,7 +325,7 @@ fn a_replay_in_overlapping_parts_gives_the_history_of_its_source() {
         };
         let next = at(store.applied().map_or(1, |applied| applied.index + 1));
         let entry = rules.encode_entry(0, vec![command.encode_to_vec().into()]);
-        store.apply_commands(next, &entry).unwrap()[0].effect.is_ok()
+        of_commands(apply_awaited(store, next, &entry))[0].effect.is_ok()
     };
     for seed in 0..6 {
         let (mut rng, disk) = (ChaCha8Rng::seed_from_u64(seed), Arc::new(SimDisk::new(seed)));

@@ -254,7 +254,7 @@ fn only_the_next_shard_is_absorbed_and_only_frozen() {
     assert!(matches!(left.capture(mark(left)), Err(CaptureError::InProgress)));
     assert_eq!(step(left, MergeStep::Absorb(absorb())), OutcomeKind::MergeStep);
     let again = encode_merge_step(1, MergeStep::Absorb(absorb()));
-    assert_eq!(left.absorbs(&again), None, "it was absorbed");
+    assert_eq!(left.absorbs(&decode(&again)), None, "it was absorbed");
     assert_eq!(enter(left, again).kind, OutcomeKind::Refused(Refusal::StaleRange));
     checkpoint(left);
 }
@@ -640,7 +640,7 @@ impl World {
         let Pair { left, right, .. } = &self.pair;
         self.logs[1].replay(right, |_| {});
         self.logs[0].replay(left, |payload| {
-            if let Some(absorb) = left.absorbs(payload) {
+            if let Some(absorb) = left.absorbs(&decode(payload)) {
                 checkpoint(left);
                 left.prepare_absorb(&absorb, right).unwrap();
             }

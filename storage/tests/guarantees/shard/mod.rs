@@ -6,6 +6,7 @@ mod bit_flips;
 mod changes;
 mod cold_scans;
 mod entities;
+mod entry_kinds;
 mod entry_limits;
 mod erasure;
 mod exactly_once;

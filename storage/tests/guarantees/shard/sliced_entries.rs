@@ -11,11 +11,11 @@ use prost::Message;
 use storage::seed::SplitMix64;
 use storage::shard::command::{Act, DeleteRange, Operation, Put, Transaction};
 use storage::shard::intents::ReadSpan;
-use storage::shard::keyspace::{Applied, Effect};
+use storage::shard::keyspace::Effect;
 use storage::shard::ttl::Stamp;
 use storage::shard::{
-    Acted, ApplyError, CaptureError, ChangeQuery, KeyValue, Limits, OutcomeKind, RowCache, Rules,
-    ShardIdentity, ShardOptions, ShardStore, SlicedEntry, from_memory,
+    Acted, Answers, ApplyError, CaptureError, ChangeQuery, KeyValue, Limits, OutcomeKind, RowCache, Rules,
+    ShardIdentity, ShardOptions, ShardStore, from_memory,
 };
 use storage::sim_disk::SimDisk;
 use storage::slice::{KEYS_MAX, Slice, shrink_to};
@@ -81,12 +81,9 @@ pub(super) fn changes(store: &ShardStore, after: u64, through: u64) -> Vec<KeyVa
 /// The entries of one kind of shard, and what its clients see.
 pub(super) trait Kind {
     type Response: PartialEq + Debug;
-    type Outcomes;
 
     fn next(&mut self, store: &ShardStore) -> Bytes;
-    fn apply(store: &ShardStore, index: u64, payload: &Bytes) -> Self::Outcomes;
-    fn sliced(store: &ShardStore, index: u64, payload: &Bytes) -> Option<SlicedEntry<Self::Outcomes>>;
-    fn respond(store: &ShardStore, outcomes: Self::Outcomes) -> Self::Response;
+    fn respond(store: &ShardStore, answers: Answers) -> Self::Response;
     /// The pairs at a revision, or now; `None` if it is compacted.
     fn read(store: &ShardStore, revision: Option<u64>) -> Option<String>;
 }
@@ -100,13 +97,13 @@ pub(super) fn compare<K: Kind>(seed: u64, limits: Limits, mut kind: K, entries: 
         let (payload, before) = (kind.next(&whole), whole.revision());
         log.push(payload.clone());
         shrink_to(KEYS_MAX);
-        assert!(K::sliced(&whole, index, &payload).is_none());
-        let expected = K::respond(&whole, K::apply(&whole, index, &payload));
+        assert!(in_slices(&whole, at(index), &payload).is_none());
+        let expected = K::respond(&whole, apply_awaited(&whole, at(index), &payload));
         let keys_max = 1 + chance.below(5) as usize;
         shrink_to(keys_max);
         let store = replica.store.clone();
-        let outcomes = match K::sliced(&store, index, &payload) {
-            None => Some(K::apply(&store, index, &payload)),
+        let outcomes = match in_slices(&store, at(index), &payload) {
+            None => Some(apply_awaited(&store, at(index), &payload)),
             Some(mut entry) => loop {
                 shrink_to(keys_max);
                 if let ControlFlow::Break(outcomes) = entry.step(&mut Slice::default()) {
@@ -144,7 +141,7 @@ pub(super) fn compare<K: Kind>(seed: u64, limits: Limits, mut kind: K, entries: 
             drop(store);
             shrink_to(keys_max);
             replica = replica.crash(&log, |store, index, payload| {
-                drop(K::apply(store, index, payload))
+                drop(apply_awaited(store, at(index), payload))
             });
             shrink_to(KEYS_MAX);
         }
@@ -170,8 +167,7 @@ pub(super) fn compare<K: Kind>(seed: u64, limits: Limits, mut kind: K, entries: 
 pub(super) struct Native(Entries);
 
 impl Kind for Native {
-    type Response = Self::Outcomes;
-    type Outcomes = Vec<storage::shard::Outcome>;
+    type Response = Vec<storage::shard::Outcome>;
 
     fn next(&mut self, store: &ShardStore) -> Bytes {
         if store.applied().is_none() {
@@ -191,16 +187,8 @@ impl Kind for Native {
         self.0.batch(vec![transaction(then)])
     }
 
-    fn apply(store: &ShardStore, index: u64, payload: &Bytes) -> Self::Outcomes {
-        store.apply(at(index), Some(payload)).unwrap()
-    }
-
-    fn sliced(store: &ShardStore, index: u64, payload: &Bytes) -> Option<SlicedEntry<Self::Outcomes>> {
-        store.sliced(at(index), payload, true)
-    }
-
-    fn respond(_: &ShardStore, outcomes: Self::Outcomes) -> Self::Response {
-        outcomes
+    fn respond(_: &ShardStore, answers: Answers) -> Self::Response {
+        answers.into_outcomes()
     }
 
     fn read(store: &ShardStore, revision: Option<u64>) -> Option<String> {
@@ -337,29 +325,24 @@ pub(super) fn entry_of(writes: impl Iterator<Item = Write>) -> Bytes {
 
 impl Kind for Keyspace {
     type Response = Vec<(u64, String)>;
-    type Outcomes = Vec<Applied>;
 
     fn next(&mut self, store: &ShardStore) -> Bytes {
         let writes = 1 + self.0.below(2);
         entry_of((0..writes).map(|_| self.write(store.revision())))
     }
 
-    fn apply(store: &ShardStore, index: u64, payload: &Bytes) -> Self::Outcomes {
-        store.apply_commands(at(index), payload).unwrap()
-    }
-
-    fn sliced(store: &ShardStore, index: u64, payload: &Bytes) -> Option<SlicedEntry<Self::Outcomes>> {
-        store.sliced_commands(at(index), payload, true)
-    }
-
-    fn respond(store: &ShardStore, outcomes: Self::Outcomes) -> Self::Response {
+    fn respond(store: &ShardStore, answers: Answers) -> Self::Response {
         let describe = |effect| match effect {
             Ok(Effect::Executed(selection)) => format!("{:?}", store.respond(selection).unwrap()),
             Ok(Effect::Leased { id, ttl }) => format!("lease {id} of {ttl}"),
             Ok(Effect::Done) => "done".to_owned(),
             Err(error) => format!("{error}"),
         };
-        Vec::from_iter(outcomes.into_iter().map(|it| (it.revision, describe(it.effect))))
+        Vec::from_iter(
+            of_commands(answers)
+                .into_iter()
+                .map(|it| (it.revision, describe(it.effect))),
+        )
     }
 
     fn read(store: &ShardStore, revision: Option<u64>) -> Option<String> {
@@ -407,10 +390,10 @@ fn a_large_entity_leaves_at_once_in_revisions_of_65_536_keys_and_40_bytes_a_key(
     let next = at(store.applied().unwrap().index + 1);
     let payload = entry(vec![destruction("e"), put("z".to_owned())]);
     assert!(from_memory(|| store.apply(next, Some(&payload))).is_none());
-    let (mut sliced, mut steps) = (store.sliced(next, &payload, true).unwrap(), 0);
+    let (mut sliced, mut steps) = (in_slices(&store, next, &payload).unwrap(), 0);
     let outcomes = loop {
         if let ControlFlow::Break(outcomes) = sliced.step(&mut Slice::default()) {
-            break outcomes.unwrap();
+            break outcomes.unwrap().into_outcomes();
         }
         steps += 1;
         let keys = store.scan(b"", None, 2, usize::MAX).unwrap().pairs.len();

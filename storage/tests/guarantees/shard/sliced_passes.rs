@@ -207,11 +207,11 @@ fn diverge(store: &ShardStore, now_ms: u64, session: u64, first: &str) {
 fn reshard(store: &ShardStore, payload: &Bytes, is_sliced: bool) {
     let next = at(store.applied().unwrap().index + 1);
     if !is_sliced {
-        assert!(store.sliced(next, payload, true).is_none());
+        assert!(in_slices(store, next, payload).is_none());
         return drop(apply_entry(store, payload));
     }
     let seen = || (store.range(), store.leases(), store.intents().len(), pairs(store));
-    let (before, mut entry) = (seen(), guarded(|| store.sliced(next, payload, true)).unwrap());
+    let (before, mut entry) = (seen(), guarded(|| in_slices(store, next, payload)).unwrap());
     let mut pauses = 0;
     while guarded(|| {
         entry

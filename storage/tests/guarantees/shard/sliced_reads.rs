@@ -14,7 +14,7 @@ use storage::shard::{Limits, Rules, ShardIdentity, ShardOptions, ShardStore, Swe
 use storage::sim_disk::SimDisk;
 use storage::slice::{self, Slice};
 
-use super::support::{at, checkpoint, identity, install_snapshot, options};
+use super::support::{apply_awaited, at, checkpoint, identity, install_snapshot, of_commands, options};
 
 const KEYS: u8 = 24;
 
@@ -48,7 +48,9 @@ impl Keyspace {
         };
         let entry = Rules::V6.encode_entry(0, vec![command.encode_to_vec().into()]);
         let next = at(self.store.applied().map_or(1, |applied| applied.index + 1));
-        self.store.apply_commands(next, &entry).unwrap().remove(0).effect
+        of_commands(apply_awaited(&self.store, next, &entry))
+            .remove(0)
+            .effect
     }
 
     /// Through the log, which plans and selects in one step.

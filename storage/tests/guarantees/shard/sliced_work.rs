@@ -13,8 +13,8 @@ use storage::shard::command::{Act, Action, Delete, DeleteRange, GrantLease, Muta
 use storage::shard::intents::{Commit, Part, ReadSpan, Step, StepKind, TxnId};
 use storage::shard::ttl::Stamp;
 use storage::shard::{
-    EndedLease, EntityWrite, Limits, Rules, ShardIdentity, ShardStore, SlicedEntry, Split, StagedKeys,
-    Successor, Upkeep, encode_ended_leases, encode_split,
+    Answers, EndedLease, EntityWrite, Limits, Rules, ShardIdentity, ShardStore, Split, StagedKeys, Successor,
+    Upkeep, encode_ended_leases, encode_split,
 };
 use storage::slice::{KEYS_MAX, Slice, shrink_to};
 
@@ -203,8 +203,7 @@ pub(super) fn step(anchor: Bytes, kind: StepKind) -> Operation {
 }
 
 impl Kind for Rounds {
-    type Response = Self::Outcomes;
-    type Outcomes = Vec<storage::shard::Outcome>;
+    type Response = Vec<storage::shard::Outcome>;
 
     fn next(&mut self, store: &ShardStore) -> Bytes {
         if self.queued.is_empty() {
@@ -214,16 +213,8 @@ impl Kind for Rounds {
         self.queued.pop_front().unwrap()
     }
 
-    fn apply(store: &ShardStore, index: u64, payload: &Bytes) -> Self::Outcomes {
-        Native::apply(store, index, payload)
-    }
-
-    fn sliced(store: &ShardStore, index: u64, payload: &Bytes) -> Option<SlicedEntry<Self::Outcomes>> {
-        Native::sliced(store, index, payload)
-    }
-
-    fn respond(_: &ShardStore, outcomes: Self::Outcomes) -> Self::Response {
-        outcomes
+    fn respond(_: &ShardStore, answers: Answers) -> Self::Response {
+        answers.into_outcomes()
     }
 
     fn read(store: &ShardStore, revision: Option<u64>) -> Option<String> {
@@ -239,8 +230,8 @@ fn pauses(round: fn(&mut Rounds, &ShardStore)) -> u64 {
     shrink_to(16);
     for index in 1..=25 {
         let payload = rounds.next(&store);
-        match Rounds::sliced(&store, index, &payload).filter(|_| rounds.queued.is_empty()) {
-            None => drop(Rounds::apply(&store, index, &payload)),
+        match in_slices(&store, at(index), &payload).filter(|_| rounds.queued.is_empty()) {
+            None => drop(apply_awaited(&store, at(index), &payload)),
             Some(mut entry) => {
                 let mut pauses = 0;
                 while entry.step(&mut Slice::default()).is_continue() {
@@ -322,7 +313,6 @@ impl Imports {
 
 impl Kind for Imports {
     type Response = <Keyspace as Kind>::Response;
-    type Outcomes = <Keyspace as Kind>::Outcomes;
 
     fn next(&mut self, store: &ShardStore) -> Bytes {
         let write = match store.applied().map_or(0, |applied| applied.index) {
@@ -332,16 +322,8 @@ impl Kind for Imports {
         entry_of([write].into_iter())
     }
 
-    fn apply(store: &ShardStore, index: u64, payload: &Bytes) -> Self::Outcomes {
-        Keyspace::apply(store, index, payload)
-    }
-
-    fn sliced(store: &ShardStore, index: u64, payload: &Bytes) -> Option<SlicedEntry<Self::Outcomes>> {
-        Keyspace::sliced(store, index, payload)
-    }
-
-    fn respond(store: &ShardStore, outcomes: Self::Outcomes) -> Self::Response {
-        Keyspace::respond(store, outcomes)
+    fn respond(store: &ShardStore, answers: Answers) -> Self::Response {
+        Keyspace::respond(store, answers)
     }
 
     /// A load's rows appear one by one, below the first revision that is replayed.
@@ -402,27 +384,27 @@ fn a_sliced_split_equals_a_whole_one_also_after_a_crash() {
                 log.push(entries.next(&whole.store));
             }
             for replica in [&whole, &sliced] {
-                Native::apply(&replica.store, index as u64, &log[index - 1]);
+                apply_awaited(&replica.store, at(index as u64), &log[index - 1]);
                 if index == 60 {
                     checkpoint(&replica.store);
                 }
             }
         }
         let (payload, before) = (encode_split(entries.now_ms, split.clone()), pairs(&whole.store));
-        let expected = Native::apply(&whole.store, 81, &payload);
+        let expected = apply_awaited(&whole.store, at(81), &payload).into_outcomes();
         shrink_to(16);
         if seed % 2 == 0 {
-            let mut entry = Native::sliced(&sliced.store, 81, &payload).unwrap();
+            let mut entry = in_slices(&sliced.store, at(81), &payload).unwrap();
             assert!((0..10).all(|_| entry.step(&mut Slice::default()).is_continue()));
             drop(entry);
             sliced = sliced.crash(&log, |store, index, payload| {
-                drop(Native::apply(store, index, payload))
+                drop(apply_awaited(store, at(index), payload))
             });
         }
-        let mut entry = Native::sliced(&sliced.store, 81, &payload).unwrap();
+        let mut entry = in_slices(&sliced.store, at(81), &payload).unwrap();
         let outcomes = loop {
             if let ControlFlow::Break(outcomes) = entry.step(&mut Slice::default()) {
-                break outcomes.unwrap();
+                break outcomes.unwrap().into_outcomes();
             }
             assert!(!sliced.store.sweep_ahead());
             assert_eq!((sliced.store.generation(), &pairs(&sliced.store)), (3, &before));

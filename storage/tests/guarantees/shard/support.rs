@@ -10,9 +10,10 @@ use storage::failpoint::HostFailpoints;
 use storage::shard::command::{
     Compact, CompareAndSet, Delete, Expectation, Mutation, OpenSession, Operation, Put,
 };
+use storage::shard::keyspace::Applied;
 use storage::shard::{
-    Acted, Limits, Outcome, OutcomeKind, Position, Refusal, RewriteLimits, RowCache, ShardIdentity,
-    ShardOptions, ShardStore, SweepLimits, encode_batch,
+    Acted, Answers, Entry, Limits, Outcome, OutcomeKind, Position, Refusal, RewriteLimits, RowCache,
+    ShardIdentity, ShardOptions, ShardStore, SlicedEntry, SweepLimits, Way, encode_batch,
 };
 use storage::sim_disk::SimDisk;
 
@@ -141,6 +142,35 @@ pub(crate) fn compare_and_set(
 pub(crate) fn batch(stamped_ms: u64, mutations: &[Mutation]) -> Bytes {
     let encode = |mutation: &Mutation| Bytes::from(mutation.encode_to_vec());
     encode_batch(stamped_ms, mutations.iter().map(encode))
+}
+
+pub(crate) fn decode(payload: &Bytes) -> Entry {
+    Entry::decode(payload).unwrap()
+}
+
+/// Applies an entry of any kind, as its proposer does.
+pub(crate) fn apply_awaited(store: &ShardStore, at: Position, payload: &Bytes) -> Answers {
+    store.apply_entry(at, Some(&decode(payload)), true).unwrap()
+}
+
+/// The same, as a follower does.
+pub(crate) fn apply_unheard(store: &ShardStore, at: Position, payload: &Bytes) -> Answers {
+    store.apply_entry(at, Some(&decode(payload)), false).unwrap()
+}
+
+/// The entry in slices, if it is long.
+pub(crate) fn in_slices(store: &ShardStore, at: Position, payload: &Bytes) -> Option<SlicedEntry> {
+    match store.way(at, decode(payload), true) {
+        Way::Whole(_) => None,
+        Way::Sliced(entry) => Some(entry),
+    }
+}
+
+pub(crate) fn of_commands(answers: Answers) -> Vec<Applied> {
+    match answers {
+        Answers::Keyspace(applied) => applied,
+        Answers::Native(outcomes) => panic!("not a keyspace's answers: {outcomes:?}"),
+    }
 }
 
 /// Applies an entry at the next index.

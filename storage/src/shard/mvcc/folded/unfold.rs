@@ -3,13 +3,10 @@
 //! The table is read into the index in slices, while the shard serves. Nothing is written: the file keeps a valid base
 //! until the next checkpoint drops it.
 
-use bytes::Bytes;
-
 use super::fold::SLICE_PAUSE;
 use super::levels::SLICE_KEYS;
-use crate::shard::command::decode_batch;
+use crate::shard::entry::{Body, Entry};
 use crate::shard::mvcc::read::ReadError;
-use crate::shard::record::{Kind, kind_of};
 use crate::shard::store::ShardStore;
 
 /// Why a shard is still folded.
@@ -26,13 +23,12 @@ pub enum UnfoldError {
 impl ShardStore {
     /// Whether the entry is a split that needs [`ShardStore::unfold`] first. If it is a split, no fold begins until it
     /// is applied.
-    pub fn must_unfold_for(&self, payload: &Bytes) -> bool {
-        if kind_of(payload) != Some(Kind::Split as u8) {
+    pub fn must_unfold_for(&self, entry: &Entry) -> bool {
+        let Body::Split(split) = &entry.body else {
             return false;
-        }
-        let split = decode_batch(payload.clone()).ok().and_then(|batch| batch.split);
+        };
         let mut inner = self.shared.write();
-        inner.folding.is_splitting = split.is_some_and(|split| inner.state.check_split(&split).is_ok());
+        inner.folding.is_splitting = inner.state.check_split(split).is_ok();
         inner.folding.is_splitting && inner.is_folded()
     }
 

@@ -53,12 +53,13 @@ fn path(shard: u64) -> PathBuf {
 
 /// As a host does it: from memory, or else after a prefetch.
 fn apply_as_host(store: &ShardStore, index: u64, payload: &Bytes) -> Vec<Outcome> {
-    let apply = || store.apply(at(index), Some(payload));
+    let entry = decode(payload);
+    let apply = || store.apply_entry(at(index), Some(&entry), true);
     let outcomes = from_memory(apply).unwrap_or_else(|| {
-        store.prefetch(payload, true);
+        store.prefetch(&entry, true);
         apply()
     });
-    outcomes.unwrap()
+    outcomes.unwrap().into_outcomes()
 }
 
 fn fold(store: &ShardStore) {

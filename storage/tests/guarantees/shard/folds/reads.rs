@@ -207,7 +207,7 @@ fn nothing_reads_the_file_from_memory_and_a_cached_row_spares_the_index() {
     };
     assert_eq!((bytes_read(&disk, refused), store.applied()), (0, Some(applied)));
     let pair = get(&key).unwrap();
-    store.prefetch(&entry, true);
+    store.prefetch(&decode(&entry), true);
     let served = || {
         assert_eq!(from_memory(|| get(&key)), Some(Some(pair)));
         assert!(describe(&from_memory(apply).unwrap().unwrap()).contains("vvvvvvvvvv"));
