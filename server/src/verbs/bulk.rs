@@ -1,6 +1,5 @@
 //! Count, export and delete a range of any size, a page at a time.
 
-use std::collections::BTreeSet;
 use std::io::{BufWriter, Write};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -171,23 +170,25 @@ pub(super) fn write_line(
     out.write_all(b"\n")
 }
 
-/// Deletes a range, atomically if one transaction can. Returns the number of keys, which is unknown if the
-/// reply to that transaction was lost and the retry was answered from the session table.
+/// Deletes a range, atomically if one transaction can. Returns the number of keys, unless a reply was lost.
 pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u64>, VerbError> {
-    let (mut is_waiting, mut is_count_lost) = (false, false);
+    let (mut is_waiting, mut tally) = (false, Tally::new());
     loop {
         let deleted = client
             .transact(Transaction::new().then(Action::delete_range(range.clone())))
             .await;
         client.flush().await;
         let error = match deleted {
-            Ok(done) => return Ok(keys_deleted(done.results).filter(|_| !is_count_lost)),
+            Ok(done) => {
+                tally.note(Ok(keys_deleted(done.results)));
+                return Ok(tally.total());
+            }
             // A collection would stop the deletions partway.
             Err(error) if is_too_much(&error) && !overlaps_collection(client, range) => break,
             Err(error) => error,
         };
         let lack = lack_of_memory(&error);
-        is_count_lost |= matches!(error, MutationError::UnknownOutcome { .. });
+        tally.note(Err(&error));
         // An attempt that the deadline cut short does not name the lack, so one other failure is repeated.
         let was_waiting = std::mem::replace(&mut is_waiting, lack.is_some());
         match lack {
@@ -196,30 +197,44 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
             None => return Err(failed_write(text::range(&range.start, &range.end), error)),
         }
     }
-    let (mut progress, mut unsure) = (Progress::new("deleted", "key"), Unsure::default());
     // Each pass scans anew, since the wait may outlast the retention of the scan's revision.
-    while let Some(cause) = delete_pages(client, range, &mut progress, &mut unsure).await? {
+    while let Some(cause) = delete_pages(client, range, &mut tally).await? {
         wait_for_memory(&cause).await;
     }
     client.flush().await;
-    Ok((!is_count_lost).then_some(progress.keys + unsure.0.len() as u64))
+    Ok(tally.total())
 }
 
-/// The keys whose deletion had an unknown outcome. One that no later pass finds was deleted by it.
-#[derive(Default)]
-struct Unsure(BTreeSet<Bytes>);
+/// The keys that the hosts have reported as deleted.
+struct Tally {
+    progress: Progress,
+    /// Whether no request can have deleted keys without reporting them.
+    is_exact: bool,
+}
 
-impl Unsure {
-    /// Takes the outcome of deleting `keys`, which says how many existed. Returns how many to count now.
-    fn note(&mut self, keys: &[Bytes], outcome: Result<u64, &MutationError>) -> u64 {
-        match outcome {
-            Ok(deleted) => deleted.max(keys.iter().filter(|key| self.0.remove(*key)).count() as u64),
-            Err(error) if error.is_outcome_unknown() => {
-                self.0.extend(keys.iter().map(|key| Bytes::copy_from_slice(key)));
-                0
-            }
-            Err(_) => 0,
+impl Tally {
+    fn new() -> Self {
+        Self {
+            progress: Progress::new("deleted", "key"),
+            is_exact: true,
         }
+    }
+
+    /// Takes the outcome of one request. A retry that the session table has answered has no number.
+    fn note(&mut self, outcome: Result<Option<u64>, &MutationError>) {
+        match outcome {
+            Ok(Some(keys)) => self.progress.add(keys),
+            Err(error) if !error.is_outcome_unknown() => {}
+            Ok(None) | Err(_) => {
+                if std::mem::take(&mut self.is_exact) {
+                    notice("a reply was lost, so more keys may be deleted than are counted".to_owned());
+                }
+            }
+        }
+    }
+
+    fn total(&self) -> Option<u64> {
+        self.is_exact.then_some(self.progress.keys)
     }
 }
 
@@ -227,8 +242,7 @@ impl Unsure {
 async fn delete_pages(
     client: &Client,
     range: &KeyRange,
-    progress: &mut Progress,
-    unsure: &mut Unsure,
+    tally: &mut Tally,
 ) -> Result<Option<String>, VerbError> {
     let has_failed = &AtomicBool::new(false);
     let pages = stream::try_unfold(
@@ -249,26 +263,30 @@ async fn delete_pages(
     while let Some(parts) = deletions
         .try_next()
         .await
-        .map_err(|error| progress.interrupted(error))?
+        .map_err(|error| tally.progress.interrupted(error))?
     {
-        for (keys, deleted) in parts {
-            progress.add(unsure.note(&keys, deleted.as_ref().copied()));
+        for (first, deleted) in parts {
+            tally.note(deleted.as_ref().copied());
             if let Err(error) = deleted {
                 has_failed.store(true, Relaxed);
                 lack = lack.or_else(|| lack_of_memory(&error).map(str::to_owned));
-                failure = failure.or_else(|| Some(unwritten(&keys[0], error)));
+                failure = failure.or_else(|| Some(unwritten(&first, error)));
             }
         }
     }
     // A deletion whose last attempt was cut short does not name the lack. The next pass repeats any other failure.
     match failure {
-        Some(error) if lack.is_none() => Err(progress.interrupted(error)),
+        Some(error) if lack.is_none() => Err(tally.progress.interrupted(error)),
         _ => Ok(lack),
     }
 }
 
-/// Deletes adjacent keys in as few parts as the hosts take. Returns the outcome of each part, up to the first failure.
-async fn delete_page(client: &Client, mut rest: &[Bytes]) -> Vec<(Vec<Bytes>, Result<u64, MutationError>)> {
+/// Deletes adjacent keys in as few parts as the hosts take. Returns each part's first key and outcome, up to the
+/// first failure.
+async fn delete_page(
+    client: &Client,
+    mut rest: &[Bytes],
+) -> Vec<(Bytes, Result<Option<u64>, MutationError>)> {
     let (mut parts, mut length) = (Vec::new(), rest.len());
     while !rest.is_empty() {
         let (keys, later) = rest.split_at(length.min(rest.len()));
@@ -278,21 +296,20 @@ async fn delete_page(client: &Client, mut rest: &[Bytes]) -> Vec<(Vec<Bytes>, Re
             continue;
         }
         rest = if deleted.is_ok() { later } else { &[] };
-        parts.push((keys.to_vec(), deleted));
+        parts.push((keys[0].clone(), deleted));
     }
     parts
 }
 
-/// A single key is never refused as too many. If a reply was lost, all keys are taken to have existed.
-async fn delete_adjacent(client: &Client, keys: &[Bytes]) -> Result<u64, MutationError> {
+/// A single key is never refused as too many. `None`: the reply with the number of keys was lost.
+async fn delete_adjacent(client: &Client, keys: &[Bytes]) -> Result<Option<u64>, MutationError> {
     match keys {
-        [] => Ok(0),
-        [key] => Ok(client.delete(key.clone()).await?.existed.into()),
+        [] => Ok(Some(0)),
+        [key] => Ok(Some(client.delete(key.clone()).await?.existed.into())),
         [first, .., last] => {
             let deletion =
                 Transaction::new().then(Action::delete_range(KeyRange::of(&first[..]..=&last[..])));
-            let results = client.transact(deletion).await?.results;
-            Ok(keys_deleted(results).unwrap_or(keys.len() as u64))
+            Ok(keys_deleted(client.transact(deletion).await?.results))
         }
     }
 }
@@ -340,19 +357,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_whose_deletion_had_an_unknown_outcome_counts_once() {
-        let lost = MutationError::UnknownOutcome {
-            attempts: 1,
-            cause: String::new(),
+    fn a_sum_is_given_only_if_no_reply_was_lost() {
+        let (attempts, cause) = (1, String::new);
+        let total = |outcome| {
+            let mut tally = Tally::new();
+            for outcome in [Ok(Some(2)), outcome, Ok(Some(3))] {
+                tally.note(outcome);
+            }
+            tally.total()
         };
-        let mut unsure = Unsure::default();
-        let [gone, kept, late, other] = ["gone", "kept", "late", "deleted by another"].map(Bytes::from);
+        let refused = MutationError::Deadline {
+            attempts,
+            cause: cause(),
+        };
+        let unanswered = MutationError::UnknownOutcome {
+            attempts,
+            cause: cause(),
+        };
+        let forgotten = MutationError::SessionExpired {
+            attempts,
+            cause: cause(),
+        };
+        assert_eq!([total(Ok(Some(1))), total(Err(&refused))], [Some(6), Some(5)]);
         assert_eq!(
-            unsure.note(&[gone.clone(), kept.clone(), late.clone()], Err(&lost)),
-            0
+            [Ok(None), Err(&unanswered), Err(&forgotten)].map(total),
+            [None; 3]
         );
-        assert_eq!([unsure.note(&[kept], Ok(1)), unsure.note(&[late], Ok(0))], [1, 1]);
-        assert_eq!(unsure.note(&[other], Ok(0)), 0);
-        assert_eq!(Vec::from_iter(unsure.0), [gone]);
     }
 }
