@@ -186,7 +186,9 @@ impl CallError {
             Self::ResultsTooLarge { .. } | Self::ResultsRefused(_) => {
                 (Code::ResourceExhausted, Reason::TooLarge)
             }
-            Self::Write(Write::NoSpace { .. }) => (Code::ResourceExhausted, Reason::NoSpace),
+            Self::Write(Write::NoSpace { .. } | Write::NoMemory { .. }) => {
+                (Code::ResourceExhausted, Reason::NoSpace)
+            }
             Self::Read(Read::Compacted { .. }) | Self::Watch(WatchError::Compacted { .. }) => {
                 (Code::OutOfRange, Reason::Compacted)
             }
@@ -233,4 +235,16 @@ fn quoted(key: &[u8]) -> String {
         shown.escape_ascii(),
         if rest.is_empty() { "" } else { "..." }
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_memory_has_the_reason_of_a_full_disk() {
+        let message = String::new();
+        let status = Status::from(CallError::Write(MutationError::NoMemory { message }));
+        assert!(Reason::NoSpace.explains(&status), "{status:?}");
+    }
 }

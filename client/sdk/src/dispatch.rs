@@ -551,10 +551,16 @@ impl<'a> Call<'a> {
         let Setback { kind, cause } = setback;
         tracing::debug!(host = %route.address, shard = route.shard.id, ?kind, cause, "setback");
         self.possibly_executed |= kind == Kind::Unknown && self.operation.is_mutation();
+        let lacks_memory = kind == Kind::NoMemory;
         match kind {
             Kind::Refused(refusal) => return Err(self.failure(End::Refused(refusal), cause)),
             _ if self.attempts >= self.cluster.shared.config.retry.attempts_max => {
-                return Err(self.failure(End::Attempts, cause));
+                let end = if lacks_memory {
+                    End::NoMemory
+                } else {
+                    End::Attempts
+                };
+                return Err(self.failure(end, cause));
             }
             Kind::NotHome(_) if route.is_holder => {}
             Kind::HostFailed | Kind::Unknown if route.is_holder => {
@@ -575,7 +581,7 @@ impl<'a> Call<'a> {
                 self.renew_session(&kind, &cause)?;
                 self.stumble(route, Pace::Stay).await;
             }
-            Kind::Busy => {
+            Kind::Busy | Kind::NoMemory => {
                 // It was not executed, and its sequence would keep the session from going on.
                 if !self.possibly_executed {
                     self.sequence = None;
@@ -586,6 +592,10 @@ impl<'a> Call<'a> {
                 self.avoid = Some(Arc::clone(&route.address));
                 self.stumble(route, Pace::FailOver).await;
             }
+        }
+        // An attempt that the deadline cuts short would hide this refusal behind an unknown outcome.
+        if lacks_memory && self.left() <= self.attempt_limit().min(self.options.deadline / 8) {
+            return Err(self.failure(End::NoMemory, cause));
         }
         if self.left().is_zero() {
             return Err(self.failure(End::Deadline, cause));

@@ -190,6 +190,14 @@ pub enum MutationError {
         /// Which host.
         message: String,
     },
+    /// A host with a voter of the shard had no memory for the mutation (alarm NOMEMORY or SHARE), in all attempts that
+    /// the deadline allowed. It did not take effect. Trying again helps once the host has saved or folded its recent
+    /// writes, or somebody has made room.
+    #[error("no memory: {message}")]
+    NoMemory {
+        /// Which host.
+        message: String,
+    },
     /// The shard has not come to this revision. Nothing was forgotten.
     #[error("future revision: {message}")]
     FutureRevision {
@@ -300,6 +308,7 @@ pub(crate) enum End {
     Deadline,
     Attempts,
     Conflict,
+    NoMemory,
     UnknownOutcome,
     SessionExpired,
     Refused(Refusal),
@@ -311,7 +320,7 @@ impl From<Failure> for ReadError {
         match end {
             // A read that was lost on the way is as good as one never sent.
             End::Deadline | End::UnknownOutcome | End::SessionExpired => Self::Deadline { attempts, cause },
-            End::Attempts | End::Conflict => Self::Unavailable { attempts, cause },
+            End::Attempts | End::Conflict | End::NoMemory => Self::Unavailable { attempts, cause },
             End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge) => Self::TooLarge { message: cause },
             End::Refused(Refusal::Invalid) => Self::Invalid { message: cause },
             End::Refused(Refusal::Denied) => Self::PermissionDenied { message: cause },
@@ -336,6 +345,7 @@ impl From<Failure> for MutationError {
             End::Deadline => Self::Deadline { attempts, cause },
             End::Attempts => Self::Unavailable { attempts, cause },
             End::Conflict => Self::Conflict { attempts, cause },
+            End::NoMemory => Self::NoMemory { message: cause },
             End::UnknownOutcome => Self::UnknownOutcome { attempts, cause },
             End::SessionExpired => Self::SessionExpired { attempts, cause },
             End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge) => Self::TooLarge { message: cause },

@@ -29,6 +29,8 @@ pub(crate) enum Kind {
     SequenceForgotten,
     /// The host, or this client's connection to it, has too much in flight.
     Busy,
+    /// A host with a voter of the shard has no memory for what the mutation stores. That may pass.
+    NoMemory,
     /// The request did not reach the host, or the host could not take it.
     HostFailed,
     /// The request was sent, and it is not known what became of it.
@@ -84,6 +86,7 @@ impl From<proto::Error> for Setback {
             Ok(code @ Code::TooLarge) if error.of_results => {
                 (Kind::Refused(Refusal::ResultsTooLarge), code.as_str_name())
             }
+            Ok(code @ Code::Overloaded) if error.of_memory => (Kind::NoMemory, code.as_str_name()),
             Ok(code) => (kind_of(code, error.home, error.routes), code.as_str_name()),
             Err(_) => (
                 Kind::Refused(Refusal::Incompatible),

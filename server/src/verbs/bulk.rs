@@ -11,7 +11,6 @@ use client::{
     SnapshotToken, Transaction,
 };
 use futures_util::{TryStreamExt, stream};
-use godwit_node::host::Shortage;
 use serde::Serialize;
 
 use super::VerbError;
@@ -189,7 +188,7 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
         };
         let lack = lack_of_memory(&error);
         tally.note(Err(&error));
-        // An attempt that the deadline cut short does not name the lack, so one other failure is repeated.
+        // An attempt that got no answer does not name the lack, so one other failure is repeated.
         let was_waiting = std::mem::replace(&mut is_waiting, lack.is_some());
         match lack {
             Some(cause) => wait_for_memory(cause).await,
@@ -227,7 +226,7 @@ impl Tally {
             Err(error) if !error.is_outcome_unknown() => {}
             Ok(None) | Err(_) => {
                 if std::mem::take(&mut self.is_exact) {
-                    notice("a reply was lost, so more keys may be deleted than are counted".to_owned());
+                    notice("a reply was lost, so more keys may be deleted than are counted");
                 }
             }
         }
@@ -274,7 +273,7 @@ async fn delete_pages(
             }
         }
     }
-    // A deletion whose last attempt was cut short does not name the lack. The next pass repeats any other failure.
+    // A deletion with an unanswered attempt does not name the lack. The next pass repeats any other failure.
     match failure {
         Some(error) if lack.is_none() => Err(tally.progress.interrupted(error)),
         _ => Ok(lack),
@@ -325,11 +324,7 @@ fn is_too_much(error: &MutationError) -> bool {
 /// The cause, if a host refused a write for its memory until the deadline.
 pub(super) fn lack_of_memory(error: &MutationError) -> Option<&str> {
     match error {
-        MutationError::Deadline { cause, .. }
-        | MutationError::Unavailable { cause, .. }
-        | MutationError::UnknownOutcome { cause, .. } => {
-            cause.contains(Shortage::SETTING).then_some(cause.as_str())
-        }
+        MutationError::NoMemory { message } => Some(message),
         _ => None,
     }
 }

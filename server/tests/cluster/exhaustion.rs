@@ -271,10 +271,8 @@ async fn a_follower_near_its_memory_limit_holds_back_writes_but_not_deletes() {
             "{:?}",
             client.clone().with_deadline(SHORT_DEADLINE).put("k", "v").await
         );
-        outcome
-            .contains("near its memory limit")
-            .then_some(())
-            .ok_or(outcome)
+        let is_refused = outcome.starts_with("Err(NoMemory") && outcome.contains("near its memory limit");
+        is_refused.then_some(()).ok_or(outcome)
     })
     .await;
     assert_eq!(cluster.hosts[follower].log().matches("alarm NOMEMORY").count(), 1);

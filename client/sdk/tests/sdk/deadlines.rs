@@ -203,6 +203,22 @@ async fn a_put_that_could_not_be_sent_certainly_had_no_effect() {
 }
 
 #[tokio::test]
+async fn a_lack_of_memory_is_retried_and_then_has_an_error_of_its_own() {
+    let (cluster, _hosts) = FakeCluster::start(1, &[]).await;
+    let mut config = cluster.config();
+    config.retry.attempts_max = 4;
+    let client = Client::connect(config).await.unwrap();
+    client.put("k", "1").await.unwrap();
+    for _ in 0..7 {
+        cluster.inject(Fault::NoMemory);
+    }
+    let error = client.put("k", "2").await.unwrap_err();
+    assert!(matches!(error, MutationError::NoMemory { .. }), "{error}");
+    assert_eq!((cluster.version_of("k"), cluster.faults_left()), (1, 3));
+    client.put("k", "3").await.unwrap();
+}
+
+#[tokio::test]
 async fn attempts_have_a_limit_and_refused_ones_leave_no_doubt() {
     for code in [Code::Unavailable, Code::Overloaded, Code::Deadline] {
         let (cluster, _hosts) = FakeCluster::start(1, &[]).await;

@@ -50,23 +50,17 @@ pub enum Growth {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
     /// The host has raised NOMEMORY.
-    #[error("host {0} is near its memory limit ({setting})", setting = Shortage::SETTING)]
+    #[error("host {0} is near its memory limit (limits.memory_bytes_max)")]
     Host(u64),
     /// It lasts until the holder shrinks, or the host has more free memory.
     #[error(
-        "the stored keys take their share of host {0}'s memory limit ({setting}); compact, or wait \
-         for the retention to pass, or add memory or a host",
-        setting = Shortage::SETTING
+        "the stored keys take their share of host {0}'s memory limit (limits.memory_bytes_max); compact, or \
+         wait for the retention to pass, or add memory or a host"
     )]
     Share(u64),
     /// It ends with the next sample or checkpoint.
-    #[error("writes arrive too fast for host {0}'s memory limit ({setting})", setting = Shortage::SETTING)]
+    #[error("writes arrive too fast for host {0}'s memory limit (limits.memory_bytes_max)")]
     Burst(u64),
-}
-
-impl Shortage {
-    /// Every message names this setting, by which the command line knows that waiting helps.
-    pub const SETTING: &str = "limits.memory_bytes_max";
 }
 
 /// What a holder was measured to keep.

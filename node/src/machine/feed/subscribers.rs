@@ -385,6 +385,7 @@ pub(crate) fn problem(code: Code, message: impl Into<String>) -> Error {
         home: None,
         routes: Default::default(),
         of_results: false,
+        of_memory: false,
     }
 }
 

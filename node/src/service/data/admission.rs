@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::proto::request::Op;
-use client::proto::{Code, ReadMode, Request};
+use client::proto::{ReadMode, Request};
 use storage::shard::command::Operation;
 
 use super::contention::{self, Contention};
@@ -136,7 +136,7 @@ fn admit_growth_unless(
     {
         part.refuse(|request| {
             let is_refused = bytes(request) > 0 && !is_exempt(request);
-            is_refused.then(|| reply::error(request.id, Code::Overloaded, shortage.to_string()))
+            is_refused.then(|| reply::no_memory(request.id, shortage.to_string()))
         });
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{timeout, timeout_at};
 use super::decoded::Decoded;
 use super::spread::{Part, deadline_of, give_up_at};
 use super::{admission, reply};
-use crate::host::{Host, LocalShard, SMALL_GROWTH_BYTES, Shortage, adds_data};
+use crate::host::{Host, LocalShard, SMALL_GROWTH_BYTES, adds_data};
 use crate::sync;
 
 /// Ranges that take more must fit as a whole. Smaller ones are judged like single keys, so parts can always be deleted.
@@ -84,12 +84,10 @@ async fn count_in_turns(host: Host, local: LocalShard, mut part: Part, mut count
     };
     let life = deadline_of(&part.requests[0]);
     if let Some(verdict) = reserve_on_voters(&host, &local, (bytes, keys), life).await {
-        let code = if verdict.is_too_large {
-            Code::TooLarge
-        } else {
-            Code::Overloaded
-        };
-        return part.answer(|request| reply::error(request.id, code, verdict.refusal.clone()));
+        return part.answer(|request| match verdict.is_too_large {
+            true => reply::error(request.id, Code::TooLarge, verdict.refusal.clone()),
+            false => reply::no_memory(request.id, verdict.refusal.clone()),
+        });
     }
     part.requests[0].range_bytes = Some(bytes);
     admission::submit(&host, part);
@@ -194,10 +192,9 @@ fn reserve(
 fn too_large(host: &Host, bytes_max: u64) -> String {
     format!(
         "the deletion would bring more folded keys back into memory than the {} MiB that host {} has free for \
-         them ({}); {REMEDY}",
+         them (limits.memory_bytes_max); {REMEDY}",
         bytes_max >> 20,
-        host.id().0,
-        Shortage::SETTING
+        host.id().0
     )
 }
 

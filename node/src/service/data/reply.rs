@@ -44,6 +44,15 @@ pub(crate) fn no_space(id: u64, full: HostId) -> Reply {
     error(id, Code::NoSpace, message)
 }
 
+/// A host with a voter of the shard has no memory for what the request stores. Clients retry it.
+pub(super) fn no_memory(id: u64, message: String) -> Reply {
+    let error = Error {
+        of_memory: true,
+        ..problem(Code::Overloaded, message)
+    };
+    failure(id, error)
+}
+
 /// What says that a shard's home is another host.
 pub(crate) fn led_elsewhere(home: Option<HostAddress>) -> Error {
     Error {
@@ -52,6 +61,7 @@ pub(crate) fn led_elsewhere(home: Option<HostAddress>) -> Error {
         home,
         routes: Default::default(),
         of_results: false,
+        of_memory: false,
     }
 }
 

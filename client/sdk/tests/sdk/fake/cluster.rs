@@ -40,6 +40,8 @@ pub(crate) enum Fault {
     SilentAfter,
     /// Refused with this code.
     Refuse(Code),
+    /// Refused for lack of memory.
+    NoMemory,
     /// Refused with a pointer to this host.
     PointAt(u64),
     /// The shard forgets all sessions, then the operation is processed.
@@ -432,6 +434,10 @@ impl State {
             Some(Fault::SilentBefore) => Ok(None),
             Some(Fault::UnknownBefore) => Ok(Some(Err(error(Code::UnknownOutcome)))),
             Some(Fault::Refuse(code)) => Ok(Some(Err(error(code)))),
+            Some(Fault::NoMemory) => Ok(Some(Err(Error {
+                of_memory: true,
+                ..error(Code::Overloaded)
+            }))),
             Some(Fault::PointAt(other)) => Ok(Some(Err(self.not_home(Some(other))))),
             Some(Fault::ForgetSessions) => {
                 self.forget_sessions(shard);

@@ -45,6 +45,7 @@ pub(crate) fn error(code: Code) -> Error {
         home: None,
         routes: Default::default(),
         of_results: false,
+        of_memory: false,
     }
 }
 
