@@ -38,7 +38,7 @@ pub(crate) use readiness::{Check, checks, strict_checks};
 pub(crate) use resources::descriptors::open_files_max;
 pub(crate) use resources::disk_claims::{DiskClaim, DiskJob, NoRoom};
 pub use resources::shard_account::ShardAccount;
-pub(crate) use resources::space::{Look, Turn, adds_data};
+pub(crate) use resources::space::{Look, Turn};
 pub use resources::stored::{Growth, Shortage};
 pub(crate) use resources::stored::{Holding, Kept, SMALL_GROWTH_BYTES};
 pub use resources::{NATIVE_TENANT, keyspace_tenant};

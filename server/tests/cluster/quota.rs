@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use client::entity::{EntityError, Moved};
 use client::proto::{InitRequest, MoveHomeRequest};
 use client::{Action, Client, MutationError, Transaction};
 
+use super::collections;
 use super::harness::{Cluster, PATIENCE, eventually, godwit, init_through, wait_for_no_alarms};
 
 const QUOTA_BYTES: u64 = 4 << 20;
@@ -174,6 +176,47 @@ async fn a_follower_without_space_refuses_what_adds_and_nothing_else() {
         }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_host_lets_entities_be_pinned_and_destroyed_but_not_created() {
+    let mut cluster = Cluster::processes(1);
+    cluster.launch().await;
+    collections::create(&cluster.admin()).await;
+    let client = cluster.client().await.with_deadline(PATIENCE);
+    let entity = |id: &str| client.entity("users", id).unwrap();
+    for id in ["ann", "bob"] {
+        entity(id).put("k", "v").await.unwrap();
+    }
+    for (id, alarm, setting) in [
+        ("ann", "NOMEMORY", "limits.memory_bytes_max=12MiB"),
+        ("bob", "NOSPACE", "storage.free_bytes_min=1000000000000000"),
+    ] {
+        let host = &mut cluster.hosts[0];
+        host.kill();
+        host.settings = vec![setting.to_owned()];
+        host.start("");
+        eventually("the host is full", || async {
+            let usage = cluster.admin().usage_of(&cluster.hosts[0].address).await;
+            let alarms = usage.map_err(|error| error.to_string())?.alarms;
+            let is_raised = alarms.iter().any(|it| it.kind == alarm);
+            is_raised.then_some(()).ok_or(format!("{alarms:?}"))
+        })
+        .await;
+        assert_eq!(entity(id).pin(None).await, Ok(Moved::AlreadyThere));
+        assert_eq!(entity(id).destroy().await, Ok(true));
+        // With a request id, even this leaves a tombstone.
+        let request_id = format!("{id:24}");
+        assert_eq!(entity("absent").destroy_once(request_id.into()).await, Ok(false));
+    }
+    for id in ["ann", "new"] {
+        let refused = entity(id).create().await;
+        assert!(
+            matches!(refused, Err(EntityError::Write(MutationError::NoSpace { .. }))),
+            "{refused:?}"
+        );
+        assert!(entity(id).locate().await.unwrap().is_none());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,6 +8,8 @@
 //!
 //! An id has no control character, so no other entity lies between a marker and the marker followed by `\x01`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::KeyRange;
@@ -16,6 +18,8 @@ use crate::proto::KeyValue;
 /// The longest id.
 pub const ID_BYTES_MAX: usize = 256;
 pub(super) const COLLECTION_BYTES_MAX: usize = 64;
+/// How long the locator of a destroyed entity stays: longer than a shard remembers a request id.
+pub const TOMBSTONE_TTL: Duration = Duration::from_secs(6 * 60);
 
 /// What a stored key belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +49,31 @@ pub enum KeyKind<'a> {
         /// The key within the entity. Empty only as the start of a range.
         key: &'a [u8],
     },
+}
+
+/// What a locator says of its entity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listing {
+    /// It exists.
+    Live,
+    /// It does not exist, but its slot may remember its request ids.
+    Tombstone,
+}
+
+impl Listing {
+    /// `None` unless the value is exactly one that the SDK writes.
+    #[must_use]
+    pub fn of(value: Bytes) -> Option<Self> {
+        let pair = KeyValue {
+            value,
+            ..KeyValue::default()
+        };
+        let locator = Locator::decode(&pair).filter(|locator| locator.encode() == pair.value)?;
+        Some(match locator.state {
+            State::Free | State::Pinned => Self::Live,
+            State::Deleted => Self::Tombstone,
+        })
+    }
 }
 
 /// Decodes a key that has this layout, whether or not the collection exists.

@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::handle::check_key;
-use super::layout::{self, Locator, Marker, State};
+use super::layout::{self, Locator, Marker, State, TOMBSTONE_TTL};
 use super::transaction::{check_act, stored_act};
 use super::{Entity, EntityError, Pair};
 use crate::error::Failure;
@@ -21,9 +20,6 @@ use crate::proto::{Delete, DeleteRange};
 use crate::setback::Refusal;
 use crate::txn::{Attempt, Terms};
 use crate::{Client, Expiry, KeyRange, PendingKey, Tx, TxError};
-
-/// Longer than a shard remembers a request id.
-const TOMBSTONE_TTL: Duration = Duration::from_secs(6 * 60);
 
 /// An entity within a [`Tx`], whose methods these mirror. A put, add or append creates it.
 ///

@@ -90,6 +90,11 @@ impl Host {
         }
     }
 
+    /// Whether a shard refuses even the smallest write, for lack of space or memory.
+    pub(crate) fn is_full(&self, local: &LocalShard) -> bool {
+        self.short_of_space(local.group.id()).is_some() || self.admit_growth(local, Growth::Write(0)).is_err()
+    }
+
     /// A host on which this keyspace holds its share of memory.
     pub fn host_at_share(&self, local: &LocalShard) -> Option<HostId> {
         match self.admit_growth(local, Growth::Write(0)) {

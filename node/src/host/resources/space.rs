@@ -17,7 +17,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use placement::{HostId, ShardId};
-use storage::shard::command::{Act, Action, Operation as Change};
 
 use crate::config::StorageConfig;
 use crate::host::Host;
@@ -150,22 +149,6 @@ impl Space {
     }
 }
 
-/// Whether a mutation adds data.
-pub(crate) fn adds_data(operation: &Change) -> bool {
-    let puts = |actions: &[Action]| actions.iter().any(|it| matches!(it.act, Some(Act::Put(_))));
-    match operation {
-        Change::Put(_) | Change::CompareAndSet(_) | Change::GrantLease(_) => true,
-        Change::Step(step) => step.part().is_some_and(|part| puts(&part.writes)),
-        Change::Transaction(transaction) => puts(&transaction.then) || puts(&transaction.otherwise),
-        Change::Delete(_)
-        | Change::OpenSession(_)
-        | Change::Compact(_)
-        | Change::SkipRevisions(_)
-        | Change::KeepLease(_)
-        | Change::RevokeLease(_) => false,
-    }
-}
-
 impl Host {
     /// A host on which a shard, which has a replica here, has no space left.
     pub fn short_of_space(&self, shard: ShardId) -> Option<HostId> {
@@ -193,8 +176,6 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
-    use storage::shard::command::{Delete, GrantLease, Put, RevokeLease, Transaction};
-
     use super::*;
 
     const HERE: HostId = HostId(1);
@@ -257,27 +238,5 @@ mod tests {
         assert_eq!(space.first_short(HERE, &[1, 2, 3], at(21)), None);
         space.note_own(look(2_000, 500), &LIMITS, 7);
         assert_eq!(space.first_short(HERE, &[1, 2, 3], at(22)), Some(HERE));
-    }
-
-    #[test]
-    fn what_removes_or_ends_is_let_through() {
-        let adds = |op: Change| adds_data(&op);
-        let action = |act| Action { act: Some(act) };
-        let transaction = |then, otherwise| {
-            Change::Transaction(Transaction {
-                compares: Vec::new(),
-                then,
-                otherwise,
-            })
-        };
-        let put = || action(Act::Put(Put::default()));
-        let delete = || action(Act::Delete(Delete::default()));
-        assert!(adds(Change::Put(Put::default())));
-        assert!(adds(Change::GrantLease(GrantLease::default())));
-        assert!(adds(transaction(vec![delete(), put()], Vec::new())));
-        assert!(adds(transaction(Vec::new(), vec![put()])));
-        assert!(!adds(transaction(vec![delete()], vec![delete()])));
-        assert!(!adds(Change::Delete(Delete::default())));
-        assert!(!adds(Change::RevokeLease(RevokeLease::default())));
     }
 }

@@ -12,6 +12,7 @@ use client::proto::request::Op;
 use client::proto::{ReadMode, Request};
 use storage::shard::command::Operation;
 
+use super::bookkeeping::{self, adds_data};
 use super::contention::{self, Contention};
 use super::decoded::Decoded;
 use super::lane::Lane;
@@ -22,7 +23,7 @@ use super::spread::Part;
 use super::{
     appends, claims, closure, confinement, deletions, entry_limits, holder_reads, markers, reply, stale,
 };
-use crate::host::{Growth, Host, LocalShard, adds_data};
+use crate::host::{Growth, Host, LocalShard};
 
 /// Runs a part's guards in their order and queues what passes; the answers go where the part says.
 ///
@@ -43,6 +44,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     entry_limits::reject_oversized(host, local, &mut part);
     part.refuse(|request| claims::orphan(host, request).or_else(|| claims::misstaged(host, request)));
     deletions::count_ranges(host, local, &mut part);
+    bookkeeping::recognize(host, local, &mut part);
     markers::group_request_ids(&mut part);
     appends::bind_receipts(&mut part);
     confinement::withhold_names(host, local, &mut part);
@@ -72,8 +74,7 @@ fn refuse_outdated(host: &Host, local: &LocalShard, part: &mut Part) {
 /// Refuses what adds data while a voter is short of disk space or memory.
 fn refuse_when_full(host: &Host, local: &LocalShard, part: &mut Part) {
     if let Some(full) = host.short_of_space(part.shard) {
-        let adds = |request: &Decoded| request.operation().is_some_and(adds_data);
-        part.refuse(|request| adds(request).then(|| reply::no_space(request.id, full)));
+        part.refuse(|request| adds_data(request).then(|| reply::no_space(request.id, full)));
     }
     admit_growth(host, local, part, Growth::Deletion, |it| {
         deletions::small_bytes(local, it)
@@ -89,17 +90,17 @@ fn refuse_when_full(host: &Host, local: &LocalShard, part: &mut Part) {
     admit_growth(host, local, part, Growth::Write, |it| added(it, false));
 }
 
-/// The size of a request if its operation is one that is meant, and otherwise 0.
-fn size(request: &Decoded, is_meant: fn(&Operation) -> bool) -> u64 {
+/// The size of a request if it is one that is meant, and otherwise 0.
+fn size(request: &Decoded, is_meant: fn(&Decoded) -> bool) -> u64 {
     match request.encoded() {
-        Some(encoded) if request.operation().is_some_and(is_meant) => encoded.len() as u64,
+        Some(encoded) if is_meant(request) => encoded.len() as u64,
         _ => 0,
     }
 }
 
 /// At the share, users with few leases get more as long as small writes pass, so that no user locks out the others.
 fn admit_grants(host: &Host, local: &LocalShard, part: &mut Part) {
-    let bytes = |request: &Decoded| size(request, |it| matches!(it, Operation::GrantLease(_)));
+    let bytes = |request: &Decoded| size(request, |it| matches!(it.operation(), Some(Operation::GrantLease(_))));
     let mut known = BTreeMap::new();
     let has_few = |request: &Decoded| {
         request.mutation().is_some_and(|mutation| {

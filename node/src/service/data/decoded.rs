@@ -17,6 +17,8 @@ pub(crate) struct Decoded {
     mutation: Option<Box<Mutation>>,
     /// The memory that the folded keys of its deleted ranges take, once they are counted.
     pub(super) range_bytes: Option<u64>,
+    /// Whether all of its puts are [bookkeeping](super::bookkeeping), once that is known.
+    pub(super) is_bookkeeping: Option<bool>,
 }
 
 impl Decoded {
@@ -29,6 +31,7 @@ impl Decoded {
             request,
             mutation,
             range_bytes: None,
+            is_bookkeeping: None,
         }
     }
 

@@ -16,10 +16,11 @@ use storage::shard::command::Operation;
 use storage::slice::Slice;
 use tokio::time::{timeout, timeout_at};
 
+use super::bookkeeping::adds_data;
 use super::decoded::Decoded;
 use super::spread::{Part, deadline_of, give_up_at};
 use super::{admission, reply};
-use crate::host::{Host, LocalShard, SMALL_GROWTH_BYTES, adds_data};
+use crate::host::{Host, LocalShard, SMALL_GROWTH_BYTES};
 use crate::sync;
 
 /// Ranges that take more must fit as a whole. Smaller ones are judged like single keys, so parts can always be deleted.
@@ -205,7 +206,7 @@ pub(super) fn small_bytes(local: &LocalShard, request: &Decoded) -> u64 {
         return 0;
     };
     let is_plain = || match operation {
-        Operation::Transaction(transaction) => transaction.compares.is_empty() && !adds_data(operation),
+        Operation::Transaction(transaction) => transaction.compares.is_empty() && !adds_data(request),
         _ => matches!(operation, Operation::Delete(_)),
     };
     let of_ranges = request.range_bytes.filter(|bytes| *bytes <= LARGE_BYTES);

@@ -3,6 +3,7 @@
 pub(super) mod admission;
 mod appends;
 pub(super) mod authorize;
+mod bookkeeping;
 pub(super) mod claims;
 pub(crate) mod closure;
 pub(super) mod commit;
