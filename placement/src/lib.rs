@@ -100,7 +100,7 @@ pub use model::{
     KeyRange, ObservedHome, Predecessor, Replica, Role, SHARD_CHANGES_MAX, Shard, ShardChange,
 };
 pub use models::{KeptModel, MODEL_BYTES_MAX, MODELS_MAX, ModelChange, ModelRecord, Models, ROLLBACKS_MAX};
-pub use own_shard::{OWN_SHARDS_MAX, OwnShard, OwnShardChange};
+pub use own_shard::{OWN_SHARDS_MAX, OWN_SHARDS_SHARE, OwnShard, OwnShardChange, may_take_own_shard};
 pub use procedure::{
     Action, Fenced, HostView, LeaderView, Membership, MergeStep, Observation, Pacer, ReplicaProgress,
     WaitReason, next_actions, strays,

@@ -17,6 +17,15 @@ use crate::{
 
 /// Of all collections together. Each splits its slot twice.
 pub const OWN_SHARDS_MAX: usize = 256;
+/// What one holder gets if it is alone. No reservation is refused while fewer are taken.
+pub const OWN_SHARDS_SHARE: usize = OWN_SHARDS_MAX / (SHARE_WEIGHT + 1) * SHARE_WEIGHT;
+/// A holder may have so many times what is free.
+const SHARE_WEIGHT: usize = 7;
+
+/// Whether a collection or a user that has `held` of the `taken` own shards gets another. Hosts ask before they propose.
+pub fn may_take_own_shard(held: usize, taken: usize) -> bool {
+    held < SHARE_WEIGHT * OWN_SHARDS_MAX.saturating_sub(taken)
+}
 
 /// The record of one entity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -121,6 +121,13 @@ groups:
         annotations:
           summary: "Shards are no longer split automatically."
           description: "Raise shards.count_max, or add a host if it is not set."
+      - alert: GodwitOwnShardsExhausted
+        expr: godwit_alarms{kind="own_shards"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Large entities are running out of shards of their own, and then cannot move."
+          description: "See `godwit collection list`. Destroy or shrink large entities, or move them back."
       - alert: GodwitRequestIdsFull
         expr: godwit_alarms{kind="request_ids"} > 0
         for: 1m

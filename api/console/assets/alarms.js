@@ -21,6 +21,7 @@ const TITLES = {
   CAPACITY: ({ total }) => `${count(total, "host")} at capacity`,
   POSTPONED: ({ total }) => `${count(total, "job")} waiting for disk space`,
   SHARDCAP: () => "Shards are no longer split",
+  OWNSHARDS: () => "Large entities are running out of shards",
   REQUESTIDS: ({ total }) => `${count(total, "shard")} full of request ids`,
   SLOWDISK: ({ total }) => `${count(total, "disk")} stalled`,
   DEGRADED: ({ total }) => `${count(total, "host")} degraded`,

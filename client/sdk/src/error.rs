@@ -309,6 +309,8 @@ pub(crate) enum End {
     Attempts,
     Conflict,
     NoMemory,
+    /// An entity is too large or too busy for a copy, whatever the limits of a request are.
+    Uncopyable,
     UnknownOutcome,
     SessionExpired,
     Refused(Refusal),
@@ -321,7 +323,9 @@ impl From<Failure> for ReadError {
             // A read that was lost on the way is as good as one never sent.
             End::Deadline | End::UnknownOutcome | End::SessionExpired => Self::Deadline { attempts, cause },
             End::Attempts | End::Conflict | End::NoMemory => Self::Unavailable { attempts, cause },
-            End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge) => Self::TooLarge { message: cause },
+            End::Uncopyable | End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge) => {
+                Self::TooLarge { message: cause }
+            }
             End::Refused(Refusal::Invalid) => Self::Invalid { message: cause },
             End::Refused(Refusal::Denied) => Self::PermissionDenied { message: cause },
             End::Refused(Refusal::WrongCluster) => Self::WrongCluster { message: cause },
@@ -348,7 +352,9 @@ impl From<Failure> for MutationError {
             End::NoMemory => Self::NoMemory { message: cause },
             End::UnknownOutcome => Self::UnknownOutcome { attempts, cause },
             End::SessionExpired => Self::SessionExpired { attempts, cause },
-            End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge) => Self::TooLarge { message: cause },
+            End::Uncopyable | End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge) => {
+                Self::TooLarge { message: cause }
+            }
             End::Refused(Refusal::Invalid) => Self::Invalid { message: cause },
             End::Refused(Refusal::Denied) => Self::PermissionDenied { message: cause },
             End::Refused(Refusal::WrongCluster) => Self::WrongCluster { message: cause },

@@ -1,6 +1,7 @@
 //! Carrying an entity's keys, TTLs and request ids to another marker, in one transaction.
 //!
 //! A small entity travels in the transaction itself, and a large or busy one as a [staged copy](super::staged).
+//! So does one whose transaction a cluster with lower limits refuses.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -13,10 +14,11 @@ use crate::paging::Order;
 use crate::proto::action::Act;
 use crate::proto::{DeleteRange, EntityWrite, KeyValue, Put, ReadSpan, Validate, reply};
 use crate::request::Operation;
+use crate::setback::Refusal;
 use crate::txn::{Attempt, Contender, Deadline, Retries, Terms, bytes_of, single};
 use crate::{Client, Expiry, KeyRange};
 
-/// A shard takes 128 writes, and may also get the marker, the locator and the deletion of the source.
+/// By default a shard takes 128 writes, and may also get the marker, the locator and the deletion of the source.
 const INLINE_KEYS_MAX: usize = 125;
 const INLINE_BYTES_MAX: usize = 1 << 20;
 /// A copy is in vain if another client moves the entity meanwhile.
@@ -32,6 +34,8 @@ pub(super) struct Carrier {
     copy: Option<StagedCopy>,
     copies: u32,
     conflicts: u32,
+    /// A transaction with the keys in it was refused as too large.
+    exceeds_limits: bool,
 }
 
 impl Carrier {
@@ -42,6 +46,7 @@ impl Carrier {
             copy: None,
             copies: 0,
             conflicts: 0,
+            exceeds_limits: false,
         }
     }
 
@@ -54,8 +59,8 @@ impl Carrier {
         target: &Marker,
     ) -> Result<Option<Terms>, Failure> {
         let staged = self.copy.clone().filter(|copy| copy.is_of(source, target));
-        let is_busy = self.conflicts >= INLINE_CONFLICTS_MAX;
-        if staged.is_none() && (is_busy || !copy_inline(attempt, source, target).await?) {
+        let must_stage = self.exceeds_limits || self.conflicts >= INLINE_CONFLICTS_MAX;
+        if staged.is_none() && (must_stage || !copy_inline(attempt, source, target).await?) {
             return self.stage(source, target).await.map(|()| None);
         }
         attempt.write(Act::Put(Expiry::Never.put(target.key.clone(), Bytes::new())));
@@ -66,10 +71,18 @@ impl Carrier {
         Ok(Some(Terms { staged, ..terms }))
     }
 
-    /// False: the attempt conflicts.
+    /// False: the attempt had no effect, and another must follow.
     pub(super) async fn commit(&mut self, attempt: &Attempt, terms: Terms) -> Result<bool, Failure> {
         let unpacks = terms.staged.is_some();
-        let is_done = self.retries.commit(attempt, terms).await?.is_some();
+        let is_inline = !unpacks && terms.mark.as_ref().is_some_and(|mark| mark.carries);
+        let is_done = match self.retries.commit(attempt, terms).await {
+            Err(failure) if is_inline && is_too_large(&failure) => {
+                self.exceeds_limits = true;
+                self.retries = Retries::new(Deadline::new(&self.client), Contender::Queuing);
+                false
+            }
+            outcome => outcome?.is_some(),
+        };
         self.conflicts += u32::from(!is_done);
         self.copy.take_if(|_| is_done && unpacks);
         Ok(is_done)
@@ -104,6 +117,13 @@ impl Drop for Carrier {
     fn drop(&mut self) {
         self.discard();
     }
+}
+
+fn is_too_large(failure: &Failure) -> bool {
+    matches!(
+        failure.end,
+        End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge)
+    )
 }
 
 /// False if the keys do not fit.
@@ -173,7 +193,17 @@ pub(crate) async fn carry_request_ids(
         with_request_ids: true,
         ..Validate::default()
     });
-    let reply::Result::RequestIds(request_ids) = deadline.send(export).await?.result else {
+    let exported = deadline
+        .send(export)
+        .await
+        .map_err(|failure| match is_too_large(&failure) {
+            true => Failure {
+                end: End::Uncopyable,
+                ..failure
+            },
+            false => failure,
+        });
+    let reply::Result::RequestIds(request_ids) = exported?.result else {
         return Err(misread());
     };
     let mark = deadline

@@ -18,7 +18,6 @@ use super::{Entity, EntityError};
 use crate::error::{End, Failure};
 use crate::proto::EntityWrite;
 use crate::proto::action::Act;
-use crate::setback::Refusal;
 use crate::txn::{Attempt, Deadline, Terms, recorded_outcome};
 use crate::{Expiry, seeded_bug};
 
@@ -33,8 +32,8 @@ pub enum Moved {
     Absent,
     /// It stays, because it is pinned.
     Pinned,
-    /// It stays, because it is too large or too busy for a copy and cannot get a shard of its own: 256 entities have
-    /// one, or the cluster version is below 9.
+    /// It stays, because it is too large or too busy for a copy and cannot get a shard of its own: its collection or
+    /// the caller has its share of them, the collection is confined, or the cluster version is below 9.
     TooLarge,
 }
 
@@ -46,9 +45,9 @@ impl std::fmt::Display for Moved {
             Self::Absent => "there is no such entity",
             Self::Pinned => "the entity is pinned",
             Self::TooLarge => {
-                "the entity is too large to move by a copy, and cannot get a shard of its own: 256 entities \
-                 have one (see `godwit collection list`), its collection is confined to regions, or the upgrade \
-                 is unfinished"
+                "the entity is too large to move by a copy, and cannot get a shard of its own: too many \
+                 entities have one (see `godwit collection list`), its collection is confined to regions, or the \
+                 upgrade is unfinished"
             }
         })
     }
@@ -203,14 +202,9 @@ impl Entity {
         Box::pin(async move {
             let (guess, passive) = (self.guess().await?, self.passive());
             let patience = Deadline::new(&passive.client.with_deadline(self.client.deadline() / 2));
-            let is_too_large = |failure: &Failure| {
-                matches!(
-                    failure.end,
-                    End::Refused(Refusal::TooLarge | Refusal::ResultsTooLarge)
-                )
-            };
+            let is_uncopyable = |failure: &Failure| failure.end == End::Uncopyable;
             let mut outcome = passive.commit_move(&wanted, Means::Copy).await;
-            if outcome.as_ref().is_err_and(is_too_large) && !wanted.is_of_keys {
+            if outcome.as_ref().is_err_and(is_uncopyable) && !wanted.is_of_keys {
                 outcome = passive.commit_move(&wanted, Means::OwnShard).await;
             }
             match outcome {
@@ -224,7 +218,7 @@ impl Entity {
                     Ok(Moved::Done)
                 }
                 Ok((moved, None)) => Ok(moved),
-                Err(failure) if is_too_large(&failure) => Ok(Moved::TooLarge),
+                Err(failure) if is_uncopyable(&failure) => Ok(Moved::TooLarge),
                 Err(failure) => Err(self.client.write_failed(failure)),
             }
         })

@@ -21,7 +21,7 @@ use crate::txn::Deadline;
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 impl Entity {
-    /// Refused as too large if the cluster has no shard to spare. Repeating it does no harm.
+    /// Ends as uncopyable if the cluster has no shard to spare. Repeating it does no harm.
     pub(super) async fn reserve_shard(&self, deadline: &Deadline, slot: u32) -> Result<(), Failure> {
         let (cluster, config) = (&self.client.cluster, self.client.config());
         let request = ReserveShardRequest {
@@ -52,7 +52,11 @@ impl Entity {
                 {
                     Ok(Ok(reply)) if reply.get_ref().refused.is_empty() => return Ok(()),
                     Ok(Ok(reply)) => {
-                        return Err(Failure::refused(Refusal::TooLarge, reply.into_inner().refused));
+                        return Err(Failure {
+                            end: End::Uncopyable,
+                            attempts,
+                            cause: reply.into_inner().refused,
+                        });
                     }
                     Ok(Err(status)) => match status.code() {
                         Code::PermissionDenied | Code::Unauthenticated => {

@@ -251,7 +251,11 @@ pub(super) fn is_movable(size: &ValidateResult) -> bool {
 }
 
 pub(super) fn too_large() -> Failure {
-    Failure::refused(Refusal::TooLarge, "the entity is too large to move")
+    Failure {
+        end: End::Uncopyable,
+        attempts: 1,
+        cause: "the entity is too large to move".to_owned(),
+    }
 }
 
 /// Whatever became of a chunk, the entity has not moved.
@@ -269,7 +273,7 @@ fn unfollowed(error: WatchError) -> Failure {
     Failure {
         end: match error {
             WatchError::PermissionDenied { .. } => End::Refused(Refusal::Denied),
-            WatchError::Compacted { .. } => End::Refused(Refusal::TooLarge),
+            WatchError::Compacted { .. } => End::Uncopyable,
             _ => End::Deadline,
         },
         attempts: 1,

@@ -27,12 +27,13 @@ pub(crate) enum AlarmKind {
     Moves,
     Capacity,
     ShardCap,
+    OwnShards,
     RequestIds,
     Postponed,
 }
 
 impl AlarmKind {
-    pub(crate) const ALL: [Self; 24] = [
+    pub(crate) const ALL: [Self; 25] = [
         Self::NoController,
         Self::Unavailable,
         Self::HostDown,
@@ -55,6 +56,7 @@ impl AlarmKind {
         Self::Moves,
         Self::Capacity,
         Self::ShardCap,
+        Self::OwnShards,
         Self::RequestIds,
         Self::Postponed,
     ];
@@ -84,6 +86,7 @@ impl AlarmKind {
             Self::Moves => "moves",
             Self::Capacity => "capacity",
             Self::ShardCap => "shard_cap",
+            Self::OwnShards => "own_shards",
             Self::RequestIds => "request_ids",
             Self::Postponed => "postponed",
         }
@@ -236,6 +239,11 @@ impl AlarmKind {
             Self::ShardCap => {
                 "Shards are no longer split automatically. Restart the hosts with a higher `shards.count_max`, or \
                  add a host if it is not set. At its maximum, raise `shards.bytes_max` and merge shards."
+            }
+            Self::OwnShards => {
+                "Further large entities of the collection or user with most of them stay in their regions. See \
+                 `godwit collection list`. A shard is freed when its entity is destroyed, returns to its slot's \
+                 region, or moves after it has shrunk."
             }
             Self::RequestIds => {
                 "Writes with new request ids wait. Update the clients, or send the ids in lanes. Otherwise divide the \

@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::entity::{EntityError, Location, Moved, layout};
 use client::proto::placement_admin_client::PlacementAdminClient;
 use client::proto::{ExplainEntityReply, ExplainEntityRequest, RegionAccesses};
-use placement::{HostId, OWN_SHARDS_MAX};
+use placement::{HostId, may_take_own_shard};
 use tonic::{Code, Request, Status};
 
 use super::rpc::{AdminService, passed_on};
@@ -93,7 +93,8 @@ impl AdminService {
             .filter(|own| own.slot == slot);
         let own_shards: usize = map.collections.iter().map(|route| route.own_shards.len()).sum();
         let is_confined = map.confined().contains(&layout::locator_prefix(collection));
-        let may_get_shard = own.is_some() || own_shards < OWN_SHARDS_MAX && !is_confined;
+        let held = route.map_or(0, |route| route.own_shards.len());
+        let may_get_shard = own.is_some() || may_take_own_shard(held, own_shards) && !is_confined;
         let is_on_its_way = own.map_or(region_slot != slot, |own| {
             own.on_its_way || own.region_slot != region_slot
         });

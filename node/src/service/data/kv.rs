@@ -26,6 +26,7 @@ use crate::security::Actor;
 pub(crate) struct KvService {
     pub(in crate::service) host: Host,
     pub(super) gets: GetQueues,
+    reservations: super::own_shards::Reservations,
 }
 
 impl KvService {
@@ -33,6 +34,7 @@ impl KvService {
         Self {
             host,
             gets: GetQueues::new(),
+            reservations: Default::default(),
         }
     }
 
@@ -140,7 +142,8 @@ impl Kv for KvService {
     ) -> Result<Response<ReserveShardReply>, Status> {
         check_cluster(&self.host, &Hello::default())?;
         let actor = Actor::of(request.extensions());
-        let refused = super::own_shards::reserve(&self.host, &actor, request.into_inner()).await?;
+        let refused =
+            super::own_shards::reserve(&self.host, &self.reservations, &actor, request.into_inner()).await?;
         Ok(Response::new(ReserveShardReply { refused }))
     }
 

@@ -2,7 +2,7 @@
 
 use client::proto::{Alarm, AlarmScope};
 use controller::Discrepancy;
-use placement::{HostId, Placement, ShardId, unmet_rules};
+use placement::{HostId, OWN_SHARDS_MAX, OWN_SHARDS_SHARE, Placement, ShardId, unmet_rules};
 
 use crate::host::{AlarmKind, Host, Liveness};
 
@@ -14,6 +14,7 @@ pub(super) fn alarms(host: &Host) -> Vec<Alarm> {
         alarms.extend(placement_group(host, &liveness));
         add_reports(host, &liveness, &mut alarms);
         alarms.extend(host.look_at_placement(|state| shard_cap(host, state)).flatten());
+        alarms.extend(host.look_at_placement(own_shards).flatten());
         let now_ms = host.cluster_now_ms();
         alarms.extend(
             host.look_at_placement(|state| aborted_moves(state, now_ms))
@@ -79,6 +80,12 @@ fn shard_cap(host: &Host, state: &Placement) -> Option<Alarm> {
     );
     let detail = format!("there are {count} shards, and splits stop at {max}");
     (count >= max).then(|| AlarmKind::ShardCap.of(ShardId::PLACEMENT, detail))
+}
+
+fn own_shards(state: &Placement) -> Option<Alarm> {
+    let taken = state.own_shards().count();
+    let detail = format!("{taken} entities have a shard of their own, of {OWN_SHARDS_MAX} at most");
+    (taken >= OWN_SHARDS_SHARE).then(|| AlarmKind::OwnShards.of(ShardId::PLACEMENT, detail))
 }
 
 fn aborted_moves(state: &Placement, now_ms: u64) -> Vec<Alarm> {

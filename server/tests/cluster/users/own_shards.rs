@@ -149,12 +149,12 @@ async fn a_restore_brings_back_the_region_and_the_pin() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_number_of_own_shards_is_bounded() {
+async fn a_collection_gets_its_share_of_own_shards_and_then_an_alarm() {
     let (cluster, sh, client) = three_regions().await;
     create(&cluster.admin()).await;
     // So that no shard is split.
     sh.run("g admin pause rule");
-    let teams = stream::iter(0..=placement::OWN_SHARDS_MAX).map(|number| {
+    let teams = stream::iter(0..placement::OWN_SHARDS_SHARE).map(|number| {
         let client = &client;
         async move {
             let team = team(client, &number.to_string()).await;
@@ -171,17 +171,23 @@ async fn the_number_of_own_shards_is_bounded() {
         }
     });
     let outcomes: Vec<Moved> = teams.buffer_unordered(16).collect().await;
-    let refused = Vec::from_iter(outcomes.into_iter().filter(|moved| *moved != Moved::Done));
-    assert_eq!(refused, [Moved::TooLarge]);
-    assert!(sh.run("g collection list").contains("which is the limit"));
+    assert_eq!(outcomes, [Moved::Done; placement::OWN_SHARDS_SHARE]);
+    sh.run("until { g admin alarms || true; } | grep OWNSHARDS; do sleep 0.1; done");
+    assert_eq!(
+        team(&client, "late").await.move_to("b").await,
+        Ok(Moved::TooLarge)
+    );
+    assert!(sh.run("g collection list").contains("gets no more"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_limit_of_values_does_not_stop_a_copy() {
+async fn small_limits_do_not_stop_a_copy() {
     let mut cluster = Cluster::processes(2);
     for (host, region) in cluster.hosts.iter_mut().zip(["a", "b"]) {
         host.region = region;
         host.settings.push("limits.value_bytes_max=1024".to_owned());
+        host.settings
+            .push("limits.transaction_actions_max=123".to_owned());
     }
     cluster.launch().await;
     create(&cluster.admin()).await;
@@ -191,6 +197,13 @@ async fn a_small_limit_of_values_does_not_stop_a_copy() {
     assert_eq!(ann.pin(Some("b")).await, Ok(Moved::Done));
     assert_eq!(ann.locate().await.unwrap().unwrap().slot, 1);
     assert_eq!(ann.count(KeyRange::all()).await, Ok(1_000));
+    // The default limit would let these keys travel in the transaction.
+    let bob = client.entity("users", "bob").unwrap().passive();
+    fill(&client, &bob, 0..124, 1).await;
+    assert_eq!(bob.pin(Some("b")).await, Ok(Moved::Done));
+    let place = bob.locate().await.unwrap().unwrap();
+    assert_eq!((place.slot, place.has_own_shard()), (1, false));
+    assert_eq!(bob.count(KeyRange::all()).await, Ok(124));
     let error = ann.put("k", vec![0; 1_025]).await.unwrap_err().to_string();
     assert!(error.contains("value_bytes_max"), "{error}");
 }
