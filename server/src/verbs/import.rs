@@ -15,7 +15,7 @@ use super::entity::Access;
 use super::import_check::{Destinations, check};
 use super::import_rows::{Records, Source, in_line};
 use super::import_window::Window;
-use super::import_write::{Pace, write};
+use super::import_write::write;
 use super::text::counted;
 use crate::cli::ImportArgs;
 
@@ -26,13 +26,13 @@ pub(super) async fn import(
     access: Access,
     args: &ImportArgs,
 ) -> Result<(Value, String), VerbError> {
+    let client = &client.with_user(Client::IMPORT_USER);
     let (mut destinations, source) = (Destinations::new(client), Source::new(args));
     let (stream, counts) = check(&mut destinations, entity, &source).await?;
     let mut records = Records::open(stream, entity, &source, Reporter::silent())?;
     // The import's own writes must not draw entities out of their regions.
     let access = args.region_field.as_ref().map_or(access, |_| Access::Passive);
     let (mut window, mut progress) = (Window::default(), Progress::new("imported", "row"));
-    let mut pace = Pace::Batches;
     while let Some(mut record) = records.next().map_err(|error| progress.interrupted(error))? {
         if !record.is_leased {
             let resolved = destinations.resolve(&mut record).await;
@@ -40,10 +40,10 @@ pub(super) async fn import(
             window.push(record);
         }
         if window.is_full() {
-            pace = write(client, access, pace, std::mem::take(&mut window), &mut progress).await?;
+            write(client, access, std::mem::take(&mut window), &mut progress).await?;
         }
     }
-    write(client, access, pace, window, &mut progress).await?;
+    write(client, access, window, &mut progress).await?;
     let document = json!({
         "imported": progress.keys,
         "replaced": counts.replaced,

@@ -12,7 +12,7 @@ use godwit_backup::{Room, is_refusal};
 
 use super::VerbError;
 use super::import_window::Put;
-use super::import_write::{Pace, Writer, run_all, split_while};
+use super::import_write::{Writer, run_all, split_while};
 use super::text::abridged;
 
 /// Batches that begin together. Each takes several requests under one deadline, so on a slow link its small ones must
@@ -118,9 +118,6 @@ impl Writer<'_> {
         puts: &[Vec<Put<'_>>],
         region: Option<&str>,
     ) -> Result<Vec<bool>, EntityError> {
-        if self.pace == Pace::Singles {
-            return Ok(vec![false; groups.len()]);
-        }
         let mut entities = Vec::new();
         for (group, puts) in groups.iter().zip(puts) {
             let with_keys = puts.iter().filter(|put| !put.key().is_empty());
@@ -177,7 +174,7 @@ impl Writer<'_> {
 
     /// False if the puts are to be written one by one.
     async fn update(&self, puts: &[Put<'_>]) -> Result<bool, EntityError> {
-        if puts.len() <= 1 || self.pace == Pace::Singles {
+        if puts.len() <= 1 {
             return Ok(false);
         }
         let mut transaction = EntityTransaction::new();

@@ -5,8 +5,8 @@
 //! itself, and shares that one's fate. After any other failure nothing more is sent, since each further request might
 //! wait for its whole deadline. Requests that are under way are always awaited, so that the count is right.
 //!
-//! A host that is short of memory still admits small writes. If it has refused a batch until the deadline, the rest of the
-//! import is therefore written key by key.
+//! A host that is short of memory refuses an import before other clients. The window is then sent again, until the host
+//! has folded earlier keys.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -27,19 +27,13 @@ use crate::output::notice;
 const IN_FLIGHT_MAX: usize = 512;
 /// Plain keys under way. That allows 100,000 a second over a round trip of 80 ms.
 const PAIRS_AT_ONCE: usize = 8_192;
-
-/// How many keys a request may write.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
-    Batches,
-    Singles,
-}
+/// Passes over a window that write nothing for lack of memory, in a row. Each takes about one deadline.
+const IDLE_PASSES_MAX: u32 = 6;
 
 /// A window that is being written.
 pub(super) struct Writer<'w> {
     pub(super) client: &'w Client,
     pub(super) access: Access,
-    pub(super) pace: Pace,
     ledger: Mutex<Ledger<'w>>,
 }
 
@@ -57,14 +51,12 @@ struct Ledger<'w> {
     lack: Option<String>,
 }
 
-/// Returns the pace for the next window.
 pub(super) async fn write(
     client: &Client,
     access: Access,
-    pace: Pace,
     window: Window,
     progress: &mut Progress,
-) -> Result<Pace, VerbError> {
+) -> Result<(), VerbError> {
     let window = window.sorted();
     let (plain, in_entities) = window.puts();
     let ledger = Mutex::new(Ledger {
@@ -78,25 +70,48 @@ pub(super) async fn write(
     let mut writer = Writer {
         client,
         access,
-        pace,
         ledger,
     };
+    let mut patience = Patience::default();
     loop {
-        match writer.pace {
-            Pace::Batches => writer.write_batches(&plain).await,
-            Pace::Singles => writer.write_singles(&plain).await,
-        }
+        writer.write_batches(&plain).await;
         writer.write_entities(&in_entities).await;
         client.flush().await;
         let ledger = writer.ledger.get_mut().expect("no panic under this lock");
-        match (ledger.failure.take(), ledger.lack.take(), writer.pace) {
-            (None, ..) => return Ok(writer.pace),
-            (_, Some(cause), Pace::Batches) => {
-                notice(format!("continuing key by key: {}", escaped(cause.as_bytes())));
-                (ledger.end_line, writer.pace) = (u64::MAX, Pace::Singles);
+        let Some((_, error)) = ledger.failure.take() else {
+            return Ok(());
+        };
+        let confirmed = ledger.are_confirmed.iter().filter(|it| **it).count();
+        match ledger.lack.take() {
+            Some(cause) if patience.lasts(confirmed) => {
+                notice(format!("waiting for memory: {}", escaped(cause.as_bytes())));
+                ledger.end_line = u64::MAX;
             }
-            (Some((_, error)), ..) => return Err(ledger.progress.interrupted(error)),
+            Some(_) => {
+                notice(format!(
+                    "no memory came free in {IDLE_PASSES_MAX} deadlines. Keys stay in memory for the retention \
+                     period; a longer --deadline-ms waits for that"
+                ));
+                return Err(ledger.progress.interrupted(error));
+            }
+            None => return Err(ledger.progress.interrupted(error)),
         }
+    }
+}
+
+/// How long a window waits for memory.
+#[derive(Default)]
+struct Patience {
+    confirmed: usize,
+    idle_passes: u32,
+}
+
+impl Patience {
+    /// Whether another pass follows one that has ended for lack of memory, with so many puts confirmed in all.
+    fn lasts(&mut self, confirmed: usize) -> bool {
+        let is_idle = std::mem::replace(&mut self.confirmed, confirmed) == confirmed;
+        self.idle_passes = if is_idle { self.idle_passes + 1 } else { 0 };
+        self.idle_passes < IDLE_PASSES_MAX
     }
 }
 
@@ -111,15 +126,6 @@ impl<'w> Writer<'w> {
         }
         let at_once = (PAIRS_AT_ONCE * batches.len() / puts.len().max(1)).clamp(1, IN_FLIGHT_MAX);
         run_all(batches, at_once).await;
-    }
-
-    /// In the order of the file, which spreads the requests over the shards.
-    async fn write_singles(&self, puts: &[Put<'_>]) {
-        let mut puts = self.wanted(puts);
-        puts.sort_unstable_by_key(|put| put.line());
-        for puts in puts.chunks(IN_FLIGHT_MAX) {
-            self.write_each(puts, IN_FLIGHT_MAX).await;
-        }
     }
 
     /// Whether a line is still to be sent.
@@ -219,4 +225,17 @@ pub(super) fn run_all<'a>(jobs: Vec<BoxFuture<'a, ()>>, at_once: usize) -> BoxFu
         .buffer_unordered(at_once)
         .collect::<()>()
         .boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_waits_for_memory_as_long_as_it_gets_further() {
+        let mut patience = Patience::default();
+        let waited = [0, 7].map(|confirmed| (0..5).all(|_| patience.lasts(confirmed)));
+        assert_eq!(waited, [true, true]);
+        assert!(patience.lasts(7) && !patience.lasts(7));
+    }
 }

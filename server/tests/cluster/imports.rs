@@ -506,7 +506,7 @@ async fn entities_that_two_callers_create_in_two_regions_exist_once() {
 }
 
 #[tokio::test]
-async fn a_lack_of_memory_is_met_with_single_writes_before_it_ends_the_import() {
+async fn an_import_waits_for_memory_before_it_gives_up() {
     let mut cluster = Cluster::processes(1);
     cluster.launch().await;
     let (sh, host) = (Shell::new(&cluster.addresses()), &mut cluster.hosts[0]);
@@ -517,13 +517,13 @@ async fn a_lack_of_memory_is_met_with_single_writes_before_it_ends_the_import() 
     let said = sh.run(
         "retry g kv count; until { g admin alarms || true; } | grep NOMEMORY >&2; do sleep 0.1; done
          { echo key,value; seq -f %g,v 2000; } >rows
-         until grep -qs 'key by key' said && grep -q '(line 2)' said; do
-             if g kv import rows --deadline-ms 3000 2>said; then exit 1; fi
+         until grep -qs 'no memory came free' said && grep -q '(line 2)' said; do
+             if g kv import rows --deadline-ms 1000 2>said; then exit 1; fi
          done
          cat said",
     );
     for part in [
-        "continuing key by key",
+        "waiting for memory",
         "(line 2)",
         "imported 0 rows before the error",
     ] {

@@ -28,6 +28,10 @@ const TINY_WRITE_BYTES: u64 = 4 << 10;
 pub(crate) const SMALL_GROWTH_BYTES: u64 = 32 << 10;
 /// For those, only this part of the native keys counts. They thus end before NOMEMORY, which would stop the keyspaces too.
 const SMALL_GROWTH_PART: u64 = 8;
+/// For an import, this part counts. It thus ends before small writes do, on a voter of any size.
+const IMPORT_GROWTH_PART: u64 = 2;
+/// An import leaves this part of the threshold of NOMEMORY free. A split reads an index of an eighth into memory.
+const IMPORT_RESERVE_PART: u64 = 5;
 /// While a holder is at its share, this part of the free memory does not count. Its alarm would come and go otherwise.
 const MARGIN_PART: u64 = 10;
 /// A dip of the free memory that lasts fewer samples makes a deletion wait, and not fail.
@@ -40,6 +44,8 @@ pub enum Growth {
     Write(u64),
     /// Part of a restore, which may exceed the share: its data fitted once.
     Restore(u64),
+    /// Part of an import of native keys. However small its batches are, it leaves room for splits and for other clients.
+    Import(u64),
     /// Grants of native leases, for which only the holder's leases count.
     Leases(u64),
     /// The memory that a deletion of folded keys takes.
@@ -95,6 +101,8 @@ pub(crate) struct Stored {
     free_bytes: AtomicU64,
     /// The same with the row cache, which gives way in time, but not to a burst.
     claimable_bytes: AtomicU64,
+    /// What imports leave of that.
+    import_reserve_bytes: AtomicU64,
     /// The most that was claimable in the present period of [`DIP_SAMPLES`], and in the one before, in either order.
     peak_bytes: [AtomicU64; 2],
     admitted_bytes: AtomicU64,
@@ -148,6 +156,8 @@ impl Stored {
         self.free_bytes
             .store(alarm_bytes.saturating_sub(used_bytes), Relaxed);
         self.claimable_bytes.store(claimable, Relaxed);
+        self.import_reserve_bytes
+            .store(alarm_bytes / IMPORT_RESERVE_PART, Relaxed);
         self.admitted_bytes.store(0, Relaxed);
         let sample = self.samples.fetch_add(1, Relaxed);
         let peak = &self.peak_bytes[(sample / DIP_SAMPLES % 2) as usize];
@@ -268,20 +278,26 @@ impl Stored {
         let admitted = (own, self.admitted_bytes.load(Relaxed));
         let (bytes, admitted) = match growth {
             Growth::Deletion(bytes) => (bytes, admitted),
-            Growth::Write(bytes) | Growth::Restore(bytes) | Growth::Leases(bytes) => (
-                bytes * COPIES,
-                if bytes > TINY_WRITE_BYTES {
-                    admitted
-                } else {
-                    (0, 0)
-                },
-            ),
+            Growth::Write(bytes) | Growth::Restore(bytes) | Growth::Import(bytes) | Growth::Leases(bytes) => {
+                (
+                    bytes * COPIES,
+                    if bytes > TINY_WRITE_BYTES {
+                        admitted
+                    } else {
+                        (0, 0)
+                    },
+                )
+            }
         };
         let counted = |kept: Kept| match growth {
             Growth::Restore(_) => Kept::default(),
             Growth::Write(bytes) if keyspace.is_none() && bytes < SMALL_GROWTH_BYTES => Kept {
                 lasting_bytes: kept.lasting_bytes / SMALL_GROWTH_PART,
                 unsaved_bytes: 0,
+            },
+            Growth::Import(_) => Kept {
+                lasting_bytes: kept.lasting_bytes / IMPORT_GROWTH_PART,
+                ..kept
             },
             Growth::Leases(_) => Kept {
                 lasting_bytes: self.native_lease_bytes.load(Relaxed),
@@ -304,6 +320,9 @@ impl Stored {
         if let Some(claimable) = self.claimable_bytes()
             && judges(self.is_native_index_large.load(Relaxed))
         {
+            if matches!(growth, Growth::Import(_)) && claimable <= self.import_reserve_bytes.load(Relaxed) {
+                return Err(Shortage::Share(here.0));
+            }
             charge = charge
                 .min(room(here, counted(holding.kept()), admitted, claimable)?)
                 .min(room(
@@ -392,6 +411,40 @@ mod tests {
         assert!(!admit(Growth::Write(SMALL_GROWTH_BYTES)) && !admit(Growth::Deletion(512)));
         stored.native_lease_bytes.store(100 * MIB, Relaxed);
         assert!(!admit(Growth::Leases(30)));
+    }
+
+    #[test]
+    fn an_import_in_small_batches_leaves_room_for_a_split_and_for_other_writes() {
+        let (alarm, split) = (768, 768 / 8);
+        // What the process takes beside the index.
+        for other in [50, 200, 500] {
+            let admit = |index: u64, growth| {
+                let stored = Stored::default();
+                stored.native.note(lasting(index));
+                stored.note_sample(alarm * MIB, (other + index) * MIB, 0);
+                stored.admit(HERE, &[], None, growth)
+            };
+            let filled = (0..)
+                .find(|index| admit(*index, Growth::Import(100)).is_err())
+                .unwrap();
+            assert!(
+                other + filled > alarm / 3 * 2,
+                "the import must reach the pressure that starts folds"
+            );
+            assert_eq!(admit(filled + split, Growth::Write(100)), Ok(()), "{other}");
+        }
+    }
+
+    #[test]
+    fn an_import_ends_before_small_writes_on_a_tight_voter_too() {
+        let headroom = Headroom {
+            free_bytes: 10 * MIB,
+            native_bytes: 50 * MIB,
+            is_native_index_large: true,
+        };
+        let admit = |growth| stored().admit(HERE, &[(HostId(2), headroom)], None, growth);
+        assert_eq!(admit(Growth::Import(100)), Err(Shortage::Share(2)));
+        assert_eq!(admit(Growth::Write(100)), Ok(()));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Client;
 use client::proto::request::Op;
 use client::proto::{ReadMode, Request};
 use storage::shard::command::Operation;
@@ -80,14 +81,35 @@ fn refuse_when_full(host: &Host, local: &LocalShard, part: &mut Part) {
         deletions::small_bytes(local, it)
     });
     admit_grants(host, local, part);
-    // `closure` has refused the requests of restores that are not running.
-    let added =
-        |request: &Decoded, is_restored: bool| match closure::restore_id(request).is_some() == is_restored {
-            true => size(request, adds_data),
+    for (writer, growth) in [
+        (Writer::Restore, Growth::Restore as fn(u64) -> Growth),
+        (Writer::Import, Growth::Import),
+        (Writer::Application, Growth::Write),
+    ] {
+        admit_growth(host, local, part, growth, |it| match Writer::of(it) == writer {
+            true => size(it, adds_data),
             false => 0,
-        };
-    admit_growth(host, local, part, Growth::Restore, |it| added(it, true));
-    admit_growth(host, local, part, Growth::Write, |it| added(it, false));
+        });
+    }
+}
+
+/// Who sends a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writer {
+    Restore,
+    Import,
+    Application,
+}
+
+impl Writer {
+    /// `closure` has refused the requests of restores that are not running.
+    fn of(request: &Request) -> Self {
+        match closure::restore_id(request) {
+            Some(_) => Self::Restore,
+            None if request.user_id == Client::IMPORT_USER => Self::Import,
+            None => Self::Application,
+        }
+    }
 }
 
 /// The size of a request if it is one that is meant, and otherwise 0.
@@ -100,7 +122,11 @@ fn size(request: &Decoded, is_meant: fn(&Decoded) -> bool) -> u64 {
 
 /// At the share, users with few leases get more as long as small writes pass, so that no user locks out the others.
 fn admit_grants(host: &Host, local: &LocalShard, part: &mut Part) {
-    let bytes = |request: &Decoded| size(request, |it| matches!(it.operation(), Some(Operation::GrantLease(_))));
+    let bytes = |request: &Decoded| {
+        size(request, |it| {
+            matches!(it.operation(), Some(Operation::GrantLease(_)))
+        })
+    };
     let mut known = BTreeMap::new();
     let has_few = |request: &Decoded| {
         request.mutation().is_some_and(|mutation| {
