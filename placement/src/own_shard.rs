@@ -22,7 +22,8 @@ pub const OWN_SHARDS_SHARE: usize = OWN_SHARDS_MAX / (SHARE_WEIGHT + 1) * SHARE_
 /// A holder may have so many times what is free.
 const SHARE_WEIGHT: usize = 7;
 
-/// Whether a collection or a user that has `held` of the `taken` own shards gets another. Hosts ask before they propose.
+/// Whether a collection or a user that has `held` of the `taken` own shards gets another. Hosts ask before
+/// they propose.
 pub fn may_take_own_shard(held: usize, taken: usize) -> bool {
     held < SHARE_WEIGHT * OWN_SHARDS_MAX.saturating_sub(taken)
 }

@@ -190,9 +190,9 @@ pub enum MutationError {
         /// Which host.
         message: String,
     },
-    /// A host with a voter of the shard had no memory for the mutation (alarm NOMEMORY or SHARE), in all attempts that
-    /// the deadline allowed. It did not take effect. Trying again helps once the host has saved or folded its recent
-    /// writes, or somebody has made room.
+    /// A host with a voter of the shard had no memory for the mutation (alarm NOMEMORY or SHARE), in all
+    /// attempts that the deadline allowed. It did not take effect. Trying again helps once the host has saved
+    /// or folded its recent writes, or somebody has made room.
     #[error("no memory: {message}")]
     NoMemory {
         /// Which host.

@@ -280,8 +280,8 @@ async fn delete_pages(
     }
 }
 
-/// Deletes adjacent keys in as few parts as the hosts take. Returns each part's first key and outcome, up to the
-/// first failure.
+/// Deletes adjacent keys in as few parts as the hosts take. Returns each part's first key and outcome, up to
+/// the first failure.
 async fn delete_page(
     client: &Client,
     mut rest: &[Bytes],

@@ -139,8 +139,8 @@ fn listing(collections: &[Listed]) -> Output {
     let own_shards: u64 = collections.iter().map(|(status, _)| status.own_shards).sum();
     let text = match own_shards >= placement::OWN_SHARDS_SHARE as u64 {
         true => format!(
-            "{text}\n{own_shards} entities have a shard of their own, of {} at most: a collection or user with \
-             most of them gets no more, and its large entities cannot move",
+            "{text}\n{own_shards} entities have a shard of their own, of {} at most: a collection or \
+             user with most of them gets no more, and its large entities cannot move",
             placement::OWN_SHARDS_MAX
         ),
         false => text,

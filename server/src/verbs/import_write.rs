@@ -5,8 +5,8 @@
 //! itself, and shares that one's fate. After any other failure nothing more is sent, since each further request might
 //! wait for its whole deadline. Requests that are under way are always awaited, so that the count is right.
 //!
-//! A host that is short of memory refuses an import before other clients. The window is then sent again, until the host
-//! has folded earlier keys.
+//! A host that is short of memory refuses an import before other clients. The window is then sent again,
+//! until the host has folded earlier keys.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -89,8 +89,8 @@ pub(super) async fn write(
             }
             Some(_) => {
                 notice(format!(
-                    "no memory came free in {IDLE_PASSES_MAX} deadlines. Keys stay in memory for the retention \
-                     period; a longer --deadline-ms waits for that"
+                    "no memory came free in {IDLE_PASSES_MAX} deadlines. Keys stay in memory for the \
+                     retention period; a longer --deadline-ms waits for that"
                 ));
                 return Err(ledger.progress.interrupted(error));
             }
@@ -107,7 +107,8 @@ struct Patience {
 }
 
 impl Patience {
-    /// Whether another pass follows one that has ended for lack of memory, with so many puts confirmed in all.
+    /// Whether another pass follows one that has ended for lack of memory, with so many puts confirmed in
+    /// all.
     fn lasts(&mut self, confirmed: usize) -> bool {
         let is_idle = std::mem::replace(&mut self.confirmed, confirmed) == confirmed;
         self.idle_passes = if is_idle { self.idle_passes + 1 } else { 0 };

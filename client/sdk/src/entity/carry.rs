@@ -18,7 +18,8 @@ use crate::setback::Refusal;
 use crate::txn::{Attempt, Contender, Deadline, Retries, Terms, bytes_of, single};
 use crate::{Client, Expiry, KeyRange};
 
-/// By default a shard takes 128 writes, and may also get the marker, the locator and the deletion of the source.
+/// By default a shard takes 128 writes, and may also get the marker, the locator and the deletion of the
+/// source.
 const INLINE_KEYS_MAX: usize = 125;
 const INLINE_BYTES_MAX: usize = 1 << 20;
 /// A copy is in vain if another client moves the entity meanwhile.

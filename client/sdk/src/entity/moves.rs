@@ -32,8 +32,9 @@ pub enum Moved {
     Absent,
     /// It stays, because it is pinned.
     Pinned,
-    /// It stays, because it is too large or too busy for a copy and cannot get a shard of its own: its collection or
-    /// the caller has its share of them, the collection is confined, or the cluster version is below 9.
+    /// It stays, because it is too large or too busy for a copy and cannot get a shard of its own: its
+    /// collection or the caller has its share of them, the collection is confined, or the cluster version is
+    /// below 9.
     TooLarge,
 }
 
@@ -46,8 +47,8 @@ impl std::fmt::Display for Moved {
             Self::Pinned => "the entity is pinned",
             Self::TooLarge => {
                 "the entity is too large to move by a copy, and cannot get a shard of its own: too many \
-                 entities have one (see `godwit collection list`), its collection is confined to regions, or the \
-                 upgrade is unfinished"
+                 entities have one (see `godwit collection list`), its collection is confined to \
+                 regions, or the upgrade is unfinished"
             }
         })
     }

@@ -241,9 +241,9 @@ impl AlarmKind {
                  add a host if it is not set. At its maximum, raise `shards.bytes_max` and merge shards."
             }
             Self::OwnShards => {
-                "Further large entities of the collection or user with most of them stay in their regions. See \
-                 `godwit collection list`. A shard is freed when its entity is destroyed, returns to its slot's \
-                 region, or moves after it has shrunk."
+                "Further large entities of the collection or user with most of them stay in their \
+                 regions. See `godwit collection list`. A shard is freed when its entity is destroyed, \
+                 returns to its slot's region, or moves after it has shrunk."
             }
             Self::RequestIds => {
                 "Writes with new request ids wait. Update the clients, or send the ids in lanes. Otherwise divide the \

@@ -30,7 +30,8 @@ pub(crate) const SMALL_GROWTH_BYTES: u64 = 32 << 10;
 const SMALL_GROWTH_PART: u64 = 8;
 /// For an import, this part counts. It thus ends before small writes do, on a voter of any size.
 const IMPORT_GROWTH_PART: u64 = 2;
-/// An import leaves this part of the threshold of NOMEMORY free. A split reads an index of an eighth into memory.
+/// An import leaves this part of the threshold of NOMEMORY free. A split reads an index of an eighth into
+/// memory.
 const IMPORT_RESERVE_PART: u64 = 5;
 /// While a holder is at its share, this part of the free memory does not count. Its alarm would come and go otherwise.
 const MARGIN_PART: u64 = 10;
@@ -44,7 +45,8 @@ pub enum Growth {
     Write(u64),
     /// Part of a restore, which may exceed the share: its data fitted once.
     Restore(u64),
-    /// Part of an import of native keys. However small its batches are, it leaves room for splits and for other clients.
+    /// Part of an import of native keys. However small its batches are, it leaves room for splits and for
+    /// other clients.
     Import(u64),
     /// Grants of native leases, for which only the holder's leases count.
     Leases(u64),

@@ -1,14 +1,16 @@
-//! Which writes add to users' data, and which are bookkeeping. A host that lacks space or memory refuses only the former.
+//! Which writes add to users' data, and which are bookkeeping. A host that lacks space or memory refuses only
+//! the former.
 //!
 //! | Write | Adds data |
 //! |---|---|
-//! | A put, add, append or swap, in either branch of a transaction; a lease; the keys or request ids that a move brings | Yes |
+//! | A put, add, append or swap, in either branch of a transaction | Yes |
+//! | A lease; the keys or request ids that a move brings | Yes |
 //! | A deletion, a compaction, a session, the renewal or end of a lease, a step without writes | No |
 //! | An entity's tombstone, which expires | No |
 //! | A locator that replaces that of an existing entity: a pin, or the directory's part of a move | No |
 //!
-//! Overwriting a key adds data, since its old version is retained. What must hold: bookkeeping stores no value that its
-//! sender has chosen, and adds no key that lasts.
+//! Overwriting a key adds data, since its old version is retained. What must hold: bookkeeping stores no
+//! value that its sender has chosen, and adds no key that lasts.
 
 use bytes::Bytes;
 use client::entity::layout::{self, KeyKind, Listing};
@@ -26,8 +28,8 @@ pub(super) fn adds_data(request: &Decoded) -> bool {
     request.is_bookkeeping != Some(true) && request.mutation().is_some_and(stores)
 }
 
-/// Marks the requests whose puts are all bookkeeping. If only the shard's file can tell, and the answer matters, the
-/// request is taken out, and submitted again afterwards.
+/// Marks the requests whose puts are all bookkeeping. If only the shard's file can tell, and the answer
+/// matters, the request is taken out, and submitted again afterwards.
 pub(super) fn recognize(host: &Host, local: &LocalShard, part: &mut Part) {
     let is_open = |request: &Decoded| {
         request.is_bookkeeping.is_none() && request.mutation().is_some_and(|it| it.entity.is_some())
@@ -87,7 +89,8 @@ fn brings_entity(mutation: &Mutation) -> bool {
     mark.is_some_and(|it| it.staged.is_some() || !it.request_ids.is_empty())
 }
 
-/// Whether each put is a tombstone, or replaces the locator of an entity that exists. `stored` reads a key's value.
+/// Whether each put is a tombstone, or replaces the locator of an entity that exists. `stored` reads a key's
+/// value.
 fn only_updates_directory(
     mutation: &Mutation,
     collections: &[CollectionRoute],

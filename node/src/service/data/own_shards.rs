@@ -1,7 +1,8 @@
 //! Reserving a shard for an entity. It takes the right to write the entity, as any move does.
 //!
-//! Own shards are few, so each holder gets only [a share](may_take_own_shard). A user with limited grants holds those of
-//! all entities that it may write. For any other caller, the cluster's own moves included, the holder is the collection.
+//! Own shards are few, so each holder gets only [a share](may_take_own_shard). A user with limited grants
+//! holds those of all entities that it may write. For any other caller, the cluster's own moves included, the
+//! holder is the collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -25,12 +26,14 @@ const RECENT: Duration = Duration::from_secs(10);
 /// An entity's collection and id.
 type Name = (String, String);
 
-/// The reservations that this host has admitted of late, and when. Concurrent ones would otherwise all see the same map.
+/// The reservations that this host has admitted of late, and when. Concurrent ones would otherwise all see
+/// the same map.
 #[derive(Clone, Default)]
 pub(super) struct Reservations(Arc<Mutex<BTreeMap<Name, Duration>>>);
 
 impl Reservations {
-    /// Whether a caller who may write the keys `writable` gets a shard for an entity, which then counts as taken.
+    /// Whether a caller who may write the keys `writable` gets a shard for an entity, which then counts as
+    /// taken.
     fn admit(&self, routes: &[CollectionRoute], name: &Name, writable: &KeySet, now: Duration) -> bool {
         let mut recent = sync::lock(&self.0);
         recent.retain(|_, admitted| *admitted + RECENT > now);
