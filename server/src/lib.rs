@@ -1,17 +1,21 @@
-//! The `godwit` binary: [`cli`] parses the command line, and [`verbs`] runs the subcommands.
+//! The `godwit` binary: [`cli`] parses the command line, and [`commands`] has a folder for each command.
 //!
-//! The host, backups and the demo are crates of their own.
+//! The host, the backup jobs, training and the demo are crates of their own.
 
 // The futures of subcommands nest deeper than the default allows.
 #![recursion_limit = "256"]
 
+mod calls;
 pub mod cli;
-mod dev;
-mod front_ends;
+pub mod commands;
+mod input;
+mod outcome;
 mod output;
 pub mod program;
-pub mod serve;
-pub mod verbs;
+mod text;
+mod wording;
+
+pub use outcome::{Exit, VerbError};
 
 // Only their features matter; see Cargo.toml.
 #[cfg(feature = "test-build")]

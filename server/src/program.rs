@@ -8,12 +8,19 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::{
-    AdminVerb, Cli, CollectionVerb, Command, HostNames, KeyspaceVerb, KvVerb, require_units,
-    with_help_layout, with_hint, with_units,
+use crate::calls::probe::host_ids;
+use crate::cli::{Cli, Command, HostNames, require_units, with_help_layout, with_hint, with_units};
+use crate::commands::admin::flags::AdminVerb;
+use crate::commands::collection::flags::CollectionVerb;
+use crate::commands::keyspace::flags::KeyspaceVerb;
+use crate::commands::kv::flags::KvVerb;
+use crate::commands::lock::{keeper, supervise};
+use crate::commands::{
+    about, admin, backup, collection, dev, elect, init, keyspace, kv, lock, model, partition, plan, security,
+    serve, top,
 };
 use crate::output::{Stdout, ignore_closed_pipe, notice};
-use crate::verbs::{self, Exit, VerbError, keeper, security, supervise};
+use crate::{Exit, VerbError};
 
 /// What the shell hears when the arguments make no sense (`EX_USAGE` of sysexits.h): 2 means that a key is absent.
 const USAGE: u8 = 64;
@@ -70,7 +77,7 @@ async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box
     if addresses.is_empty() {
         return Ok(cli);
     }
-    let ids = Box::pin(verbs::host_ids(&cli, addresses)).await?;
+    let ids = Box::pin(host_ids(&cli, addresses)).await?;
     names.ids().extend(ids);
     let mut cli = parse()?;
     if let Command::Admin(args) = &mut cli.command
@@ -125,15 +132,13 @@ fn runtime() -> std::io::Result<Runtime> {
 async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> {
     let mut out = Stdout;
     let exit: Result<Exit, Box<dyn std::error::Error>> = match cli.command {
-        Command::Dev(args) => Ok(
-            crate::dev::run(&args, cli.credentials.certs_dir.as_deref(), &mut out)
-                .await
-                .map(|()| Exit::Ok)?,
-        ),
+        Command::Dev(args) => Ok(dev::run(&args, cli.credentials.certs_dir.as_deref(), &mut out)
+            .await
+            .map(|()| Exit::Ok)?),
         // Without the flush below, which would wait for a reader that hangs.
         Command::Serve(mut args) => {
             args.assignments.splice(..0, cli.credentials.assignments());
-            return Ok(crate::serve::serve(*args).await.map(|()| 0)?);
+            return Ok(serve::serve(*args).await.map(|()| 0)?);
         }
         Command::Cert(args) => Ok(security::cert(&cli.connect, &cli.credentials, &args)
             .await?
@@ -147,38 +152,40 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
         Command::Security(args) => Ok(security::security(&cli.connect, &cli.credentials, args.verb)
             .await?
             .print(args.json, &mut out)?),
-        Command::Init(args) => Ok(verbs::init(&cli.connect, args, &mut out).await?),
-        Command::Elect(verb) => return Ok(verbs::elect(&cli.connect, verb, &mut out).await?),
-        Command::Lock(args) => return Ok(verbs::lock(&cli.connect, args, &mut out).await?),
+        Command::Init(args) => Ok(init::init(&cli.connect, args, &mut out).await?),
+        Command::Elect(verb) => return Ok(elect::elect(&cli.connect, verb, &mut out).await?),
+        Command::Lock(args) => return Ok(lock::lock(&cli.connect, args, &mut out).await?),
         Command::Kv(args)
             if matches!(
                 args.verb,
                 KvVerb::Scan(_) | KvVerb::Export(_) | KvVerb::Watch(_) | KvVerb::Changes(_)
             ) =>
         {
-            Ok(verbs::kv(&cli.connect, args, &mut io::stdout()).await?)
+            Ok(kv::kv(&cli.connect, args, &mut io::stdout()).await?)
         }
-        Command::Kv(args) => Ok(verbs::kv(&cli.connect, args, &mut out).await?),
+        Command::Kv(args) => Ok(kv::kv(&cli.connect, args, &mut out).await?),
         Command::Collection(args)
             if matches!(args.verb, CollectionVerb::Scan(_) | CollectionVerb::Watch(_)) =>
         {
-            Ok(Box::pin(verbs::collection(&cli.connect, args, &mut io::stdout())).await?)
+            Ok(Box::pin(collection::collection(&cli.connect, args, &mut io::stdout())).await?)
         }
-        Command::Collection(args) => Ok(Box::pin(verbs::collection(&cli.connect, args, &mut out)).await?),
-        Command::Keyspace(args) => Ok(verbs::keyspace(&cli.connect, args, &mut out).await?),
-        Command::Admin(args) => Ok(verbs::admin(&cli.connect, args, &mut out).await?),
-        Command::Top(args) => Ok(verbs::top(&cli.connect, &args, &mut out).await?),
-        Command::Backup(args) => Ok(verbs::backup(&cli.connect, args, &mut out).await?),
-        Command::Partition(args) => Ok(verbs::partition(&args, &mut out)?),
-        Command::Plan(args) => Ok(verbs::plan(&args, &mut out)?),
+        Command::Collection(args) => {
+            Ok(Box::pin(collection::collection(&cli.connect, args, &mut out)).await?)
+        }
+        Command::Keyspace(args) => Ok(keyspace::keyspace(&cli.connect, args, &mut out).await?),
+        Command::Admin(args) => Ok(admin::admin(&cli.connect, args, &mut out).await?),
+        Command::Top(args) => Ok(top::top(&cli.connect, &args, &mut out).await?),
+        Command::Backup(args) => Ok(backup::backup(&cli.connect, args, &mut out).await?),
+        Command::Partition(args) => Ok(partition::partition(&args, &mut out)?),
+        Command::Plan(args) => Ok(plan::plan(&args, &mut out)?),
         Command::Model(args) => match args.verb.of_cluster() {
-            Some(verb) => Ok(verbs::models(&cli.connect, &verb, &mut out).await?),
-            None => Ok(verbs::model(&args, &mut out)?),
+            Some(verb) => Ok(model::models(&cli.connect, &verb, &mut out).await?),
+            None => Ok(model::model(&args, &mut out)?),
         },
         Command::Demo(args) => Ok(godwit_demo::demo::demo(args).await.map(|()| Exit::Ok)?),
-        Command::Completions(args) => Ok(verbs::completions(&args, &mut out)?),
-        Command::Man(args) => Ok(verbs::man(&args)?),
-        Command::Version(args) => Ok(verbs::version(&args, version, &mut out)?),
+        Command::Completions(args) => Ok(about::completions(&args, &mut out)?),
+        Command::Man(args) => Ok(about::man(&args)?),
+        Command::Version(args) => Ok(about::version(&args, version, &mut out)?),
     };
     let code = match exit? {
         Exit::Ok => 0,

@@ -10,7 +10,7 @@ use godwit_node::host::{self, Host, HostEnv};
 use godwit_node::node::Node;
 use godwit_node::replicas::Replicas;
 use raft::{ClockSkew, HostContext};
-use server::serve::{FrontEnd, PeerConnector, with_plain_service};
+use server::commands::serve::{FrontEnd, PeerConnector, with_plain_service};
 use storage::failpoint::Failpoints;
 use storage::sim_disk::SimDisk;
 use tokio_util::sync::CancellationToken;

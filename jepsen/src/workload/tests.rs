@@ -7,7 +7,7 @@ use client::proto::InitRequest;
 use client::{AdminClient, Client, ClientConfig, TcpConnector};
 use godwit_node::config::HostConfig;
 use godwit_node::host;
-use server::serve::env_over;
+use server::commands::serve::env_over;
 use storage::sim_disk::SimDisk;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;

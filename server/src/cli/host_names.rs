@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clap::{Arg, Command};
 
-use super::cluster::parse_address;
+use super::root::parse_address;
 
 /// The addresses that parsing has met, with their ids; 0 until looked up.
 #[derive(Clone, Default)]

@@ -26,7 +26,7 @@ impl Moment {
 }
 
 /// Reads `90s`, `30m`, `2h`, `7d`, or `2026-03-01T12:00:00Z`.
-pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
+pub(crate) fn parse_moment(text: &str) -> Result<Moment, String> {
     if let Some(age) = ago(text) {
         return Ok(Moment::Ago(age));
     }
@@ -38,7 +38,7 @@ pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
 }
 
 /// Reads `500ms`, `90s`, `30m`, `2h` or `7d`.
-pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
     ago(text)
         .filter(|ttl| !ttl.is_zero())
         .ok_or("expected a positive duration with a unit, such as 500ms, 90s, 2h or 7d")

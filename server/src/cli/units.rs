@@ -26,10 +26,10 @@ const DESTRUCTIVE: [(&str, u64); 3] = [
 /// A number that needs its unit.
 #[derive(Debug, thiserror::Error)]
 #[error("this would be only {0} milliseconds; add a unit, as in {0}ms, {0}s or {0}d")]
-pub(super) struct BareNumber(u64);
+pub(crate) struct BareNumber(u64);
 
 /// Refuses a bare number if a wrong guess at its unit would delete something. `name` is a flag's or a limit's.
-pub(super) fn check_bare(name: &str, text: &str) -> Result<(), BareNumber> {
+pub(crate) fn check_bare(name: &str, text: &str) -> Result<(), BareNumber> {
     let listed = DESTRUCTIVE
         .iter()
         .find(|(flag, _)| *flag == name.replace('_', "-"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::{Client, ClientConfig, TcpConnector};
 use godwit_node::config::{EmulationConfig, HostConfig, StorageConfig};
 use godwit_node::host::{self, Host, RunError};
-use server::serve::env_over;
+use server::commands::serve::env_over;
 use storage::sim_disk::SimDisk;
 use tokio_util::sync::CancellationToken;
 

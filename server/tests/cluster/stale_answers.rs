@@ -298,14 +298,14 @@ async fn without_a_quorum_commands_display_but_give_no_verdict() {
 
 #[test]
 fn every_command_gets_its_admin_client_from_one_place() {
-    let verbs = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/verbs");
-    let mut files = contents(&verbs);
-    files.extend(contents(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/jobs/src"),
-    ));
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = contents(&sources);
+    files.extend(contents(&sources.join("../../backup/jobs/src")));
     files.retain(|_, source| {
         let source = String::from_utf8_lossy(source);
         source.contains("AdminClient::new") || source.contains(".admin_client()")
     });
-    assert_eq!(Vec::from_iter(files.into_keys()), [verbs.join("connect.rs")]);
+    // `dev` calls only the hosts that it has started itself.
+    let allowed = ["calls/connect.rs", "commands/dev/run.rs"].map(|path| sources.join(path));
+    assert_eq!(Vec::from_iter(files.into_keys()), allowed);
 }

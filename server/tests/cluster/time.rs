@@ -8,7 +8,7 @@ use client::proto::MoveHomeRequest;
 use client::{ReadError, TcpConnector};
 use godwit_node::config::HostConfig;
 use godwit_node::host::{self, HostEnv};
-use server::serve::{SystemClock, env_over};
+use server::commands::serve::{SystemClock, env_over};
 use storage::clock::Clock;
 use storage::sim_disk::SimDisk;
 use tokio_util::sync::CancellationToken;

@@ -1,0 +1,3 @@
+//! `godwit demo`, which `godwit-demo` runs.
+
+pub mod flags;

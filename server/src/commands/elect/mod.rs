@@ -1,0 +1,6 @@
+//! `godwit elect`.
+
+mod command;
+pub mod flags;
+
+pub(crate) use command::elect;

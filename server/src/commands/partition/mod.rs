@@ -1,0 +1,6 @@
+//! `godwit partition`.
+
+pub(crate) mod command;
+pub mod flags;
+
+pub use command::{PartitionError, partition};

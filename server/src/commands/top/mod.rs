@@ -1,0 +1,7 @@
+//! `godwit top`.
+
+mod command;
+pub mod flags;
+mod frame;
+
+pub use command::top;

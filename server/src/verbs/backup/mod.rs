@@ -1,7 +1,0 @@
-//! `godwit backup`.
-
-mod command;
-mod points;
-mod reports;
-
-pub use command::backup;
