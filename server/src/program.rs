@@ -56,14 +56,20 @@ fn run_to_exit(version: &'static str, arguments: Vec<OsString>) -> ExitCode {
 async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box<dyn std::error::Error>> {
     require_units(arguments)?;
     let names = HostNames::default();
-    let parse = || {
-        let command = with_units(Cli::command())
+    let command = || {
+        with_units(Cli::command())
             .version(version)
             .mut_subcommands(|child| match child.get_name() {
                 "admin" => names.accept_in(child),
                 _ => child,
-            });
-        Cli::from_arg_matches(&with_help_layout(command).try_get_matches_from(arguments)?)
+            })
+    };
+    let parse = || {
+        // Laying out the help visits every subcommand, and only a line that is not run can print it.
+        let matches = command()
+            .try_get_matches_from(arguments)
+            .or_else(|_| with_help_layout(command()).try_get_matches_from(arguments))?;
+        Cli::from_arg_matches(&matches)
     };
     let mut cli = parse().map_err(|error| with_hint(error, arguments))?;
     if let Command::Keyspace(keyspace) = &mut cli.command
