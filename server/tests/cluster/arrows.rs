@@ -1,4 +1,5 @@
-//! The arrows between the crates, read from their manifests. A new one needs a line here and in ARCHITECTURE.md.
+//! The arrows between the crates, read from their manifests. A new one needs a line here and in
+//! docs/internals/crates.md.
 
 #![allow(clippy::unwrap_used)]
 
