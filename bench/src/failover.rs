@@ -5,7 +5,6 @@
 //! patience nor its back-off counts, as long as it tries at all. All are of one key, in the shard whose home was lost: the
 //! other shards of a store that has some are led elsewhere, and take writes all the time.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +12,13 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::ValueEnum;
 use godwit_localcluster::Signal;
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::load::Latencies;
+use crate::measurement::MeasurementArgs;
 use crate::peer::{Access, Cluster, Peer, Store, connect};
+use crate::report::Report;
 use crate::workload::{Operation, key};
 
 /// Between two puts of a connection.
@@ -32,8 +32,7 @@ const SETTLE: Duration = Duration::from_secs(4);
 const HOSTS: usize = 3;
 
 /// How a leader is lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Loss {
     /// By SIGKILL: its connections are reset.
     Kill,
@@ -52,50 +51,35 @@ pub struct Trials {
     pub idle: Duration,
 }
 
-/// The outages of one store.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Outages {
-    /// The store.
-    pub store: String,
-    /// How its leaders were lost.
-    pub loss: Loss,
-    /// Each outage, in milliseconds, in the order of the trials.
-    pub millis: Vec<f64>,
-    /// The median, in milliseconds.
-    pub p50_ms: f64,
-    /// 90 of 100 were no longer.
-    pub p90_ms: f64,
-    /// The longest.
-    pub max_ms: f64,
-}
-
-impl Outages {
-    fn of(store: &str, loss: Loss, outages: &[Duration]) -> Self {
-        let mut latencies = Latencies::default();
-        outages.iter().for_each(|outage| latencies.record(*outage));
-        Self {
-            store: store.to_owned(),
-            loss,
-            millis: outages.iter().map(|outage| outage.as_secs_f64() * 1e3).collect(),
-            p50_ms: latencies.quantile_us(0.5) / 1e3,
-            p90_ms: latencies.quantile_us(0.9) / 1e3,
-            max_ms: latencies.quantile_us(1.0) / 1e3,
-        }
+fn add_outages(report: &mut Report, store: &str, loss: Loss, outages: &[Duration]) {
+    let mut latencies = Latencies::default();
+    for outage in outages {
+        latencies.record(*outage);
+        report.add_sample(
+            &format!("{store}, {loss:?}: outage, ms"),
+            outage.as_secs_f64() * 1e3,
+        );
+    }
+    for (name, share) in [("median", 0.5), ("p90", 0.9), ("maximum", 1.0)] {
+        report.add_in(
+            store,
+            &format!("{loss:?}: {name}, ms"),
+            latencies.quantile_us(share) / 1e3,
+        );
     }
 }
 
-/// Loses the leader of a fresh cluster time and again; `told` hears of each outage.
+/// Loses the leader of a fresh cluster time and again.
 ///
 /// # Errors
 /// When the cluster does not start, or takes no writes for a minute.
 pub async fn failover(
     peer: &dyn Peer,
-    folder: &Path,
     trials: Trials,
-    mut told: impl FnMut(Duration),
-) -> anyhow::Result<Outages> {
-    std::fs::create_dir_all(folder)?;
-    let folder = tempfile::tempdir_in(folder).context("a folder for the cluster")?;
+    measurement: &MeasurementArgs,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let folder = measurement.scratch()?;
     let mut cluster = peer.start(folder.path(), HOSTS).await?;
     let mut outages = Vec::new();
     let loss = trials.loss;
@@ -114,14 +98,15 @@ pub async fn failover(
             Loss::Stop => cluster.hosts[lost].signal(Signal::STOP)?,
         }
         let outage = outage(&stores).await?;
-        told(outage);
+        eprintln!("{} {loss:?}: {outage:?}", peer.name());
         outages.push(outage);
         match loss {
             Loss::Kill => cluster.hosts[lost].restart()?,
             Loss::Stop => cluster.hosts[lost].signal(Signal::CONT)?,
         }
     }
-    Ok(Outages::of(peer.name(), loss, &outages))
+    add_outages(report, peer.name(), loss, &outages);
+    Ok(())
 }
 
 /// Kills the first shard's leader for good, and returns how long that shard takes no writes.
@@ -233,10 +218,12 @@ mod tests {
     #[test]
     fn outages_are_summed_up() {
         let outages: Vec<Duration> = (1..=10).map(|step| Duration::from_millis(step * 100)).collect();
-        let summed = Outages::of("x", Loss::Kill, &outages);
+        let mut report = Report::default();
+        add_outages(&mut report, "x", Loss::Kill, &outages);
+        let printed = report.to_string().replace(' ', "");
         assert!(
-            (summed.p50_ms - 500.0).abs() < 1.0 && (summed.max_ms - 1_000.0).abs() < 2.0,
-            "{summed:?}"
+            printed.contains("median,ms|500|") && printed.contains("maximum,ms|1000|"),
+            "{printed}"
         );
     }
 }

@@ -1,28 +1,10 @@
-//! A host of a peer as a process: started, looked at, killed.
+//! What a process has used, by `/proc`.
 
 use std::fs;
 use std::ops::{Add, Sub};
-use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::Context;
-use godwit_localcluster::Signal;
 use serde::{Deserialize, Serialize};
-
-/// How a process is started.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Launch {
-    /// The program and its arguments.
-    pub line: Vec<String>,
-    /// The file to which its output is added.
-    pub log: PathBuf,
-}
-
-/// A process that ends, by SIGKILL, when this is dropped.
-#[derive(Debug)]
-pub struct Process {
-    child: godwit_localcluster::Process,
-}
 
 /// What processes have used since they started; the memory is what they hold now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -61,57 +43,6 @@ impl Sub for Usage {
             resident_bytes: self.resident_bytes,
             anonymous_bytes: self.anonymous_bytes,
         }
-    }
-}
-
-impl From<godwit_localcluster::Process> for Process {
-    fn from(child: godwit_localcluster::Process) -> Self {
-        Self { child }
-    }
-}
-
-impl Process {
-    /// Starts a process.
-    ///
-    /// # Errors
-    /// When the log cannot be made or the program cannot be started.
-    pub fn start(launch: Launch) -> anyhow::Result<Self> {
-        let (program, arguments) = launch.line.split_first().context("an empty command line")?;
-        let mut command = Command::new(program);
-        command.args(arguments);
-        Ok(godwit_localcluster::Process::start(command, &launch.log)?.into())
-    }
-
-    /// Starts it again as it was started; if it still runs it is killed before.
-    ///
-    /// # Errors
-    /// As for [`Process::start`].
-    pub fn restart(&mut self) -> anyhow::Result<()> {
-        Ok(self.child.restart()?)
-    }
-
-    /// What it has used.
-    ///
-    /// # Errors
-    /// When it has ended.
-    pub fn usage(&self) -> anyhow::Result<Usage> {
-        usage_of(self.child.id())
-    }
-
-    /// Ends it by SIGKILL.
-    ///
-    /// # Errors
-    /// When it cannot be killed or waited for.
-    pub fn kill(&mut self) -> anyhow::Result<()> {
-        Ok(self.child.kill()?)
-    }
-
-    /// Sends a signal.
-    ///
-    /// # Errors
-    /// When it cannot be sent.
-    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        Ok(self.child.signal(signal)?)
     }
 }
 
@@ -157,24 +88,9 @@ fn field(text: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// A free port of loopback, as `127.0.0.1:port`: given once by this process, and none that connections are given.
-///
-/// # Errors
-/// When there is none.
-pub fn free_address() -> anyhow::Result<String> {
-    Ok(godwit_localcluster::free_address()?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_address_is_given_once() {
-        let given: std::collections::BTreeSet<_> =
-            (0..500).map(|_| free_address().expect("a free port")).collect();
-        assert_eq!(given.len(), 500);
-    }
 
     #[test]
     fn pages_of_mapped_files_are_told_apart() {
@@ -184,18 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_measured_and_killed() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let launch = Launch {
-            line: vec!["sleep".to_owned(), "60".to_owned()],
-            log: folder.path().join("log"),
-        };
-        let mut process = Process::start(launch).expect("sleep is there");
-        assert!(process.usage().expect("it runs").resident_bytes > 0);
-        assert!(peak_bytes_of(process.child.id()).expect("it runs") > 0);
-        process.kill().expect("it is killed");
-        assert!(process.usage().is_err());
-        process.restart().expect("it is started again");
-        assert!(process.usage().is_ok());
+    fn a_process_is_measured() {
+        assert!(usage_of(std::process::id()).expect("it runs").resident_bytes > 0);
+        assert!(peak_bytes_of(std::process::id()).expect("it runs") > 0);
+        assert!(usage_of(u32::MAX).is_err());
     }
 }

@@ -1,16 +1,15 @@
 //! What transactions over shards cost: commit latency, progress under contention, and the CPU time of plain
 //! operations against another build.
 
-use std::fmt;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use client::{Action, Client, ClientConfig, KeyRange, KeyValue, Transaction, TxError};
 use futures_util::future::{join_all, try_join, try_join_all};
-use serde::Serialize;
 
+use crate::measurement::MeasurementArgs;
 use crate::median::median;
-use crate::peer::{Cluster, Godwit, Peer, Route};
+use crate::peer::{Cluster, Godwit, Peer};
+use crate::report::Report;
 
 const HOSTS: usize = 3;
 const SHARDS: u32 = 4;
@@ -21,48 +20,29 @@ const HOT_CLIENTS: usize = 120;
 const CALLERS: u8 = 64;
 
 /// What to measure.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct TransactionOptions {
-    /// Where the clusters' data lies.
-    pub folder: PathBuf,
-    /// Settings of the hosts, as `field=value`.
-    pub settings: Vec<String>,
-    /// What is compared alternates so often.
-    pub rounds: u32,
+    /// How often what is compared alternates.
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
     /// The length of each measurement in a round.
-    pub turn: Duration,
-    /// A `godwit` to compare the CPU time of plain operations with.
-    pub baseline: Option<String>,
+    #[arg(long, value_name = "MS", default_value_t = 1_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(100..))]
+    turn_ms: u32,
+    /// Another build of `godwit`, to compare the CPU time of plain puts and gets with.
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<String>,
 }
 
-/// The results.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct TransactionFigures {
-    /// Medians over the rounds.
-    pub comparisons: Vec<Comparison>,
-    /// The transfers that each contending client committed.
-    pub transfers: Vec<u64>,
-    /// Their total rate.
-    pub transfers_per_s: f64,
-    /// Transfers that failed.
-    pub failures: u64,
-    /// The longest that one took, retries included.
-    pub slowest_ms: f64,
-    /// Transfers between the two hot accounts that failed.
-    pub hot_failures: u64,
-}
-
-/// A figure beside the one that it is judged by.
-#[derive(Clone, Debug, Serialize)]
-pub struct Comparison {
-    /// What is compared, with the unit.
-    pub what: &'static str,
-    /// Within one shard, of one client, or of the baseline.
-    pub reference: f64,
-    /// Over two shards, of many clients, or of this build.
-    pub measured: f64,
-    /// The median of the rounds' ratios.
-    pub ratio: f64,
+/// The transfers of clients that contend.
+#[derive(Default)]
+struct Contended {
+    /// Committed, by client.
+    transfers: Vec<u64>,
+    per_s: f64,
+    failures: u64,
+    /// Retries included.
+    slowest: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -83,80 +63,92 @@ enum Plain {
 ///
 /// # Errors
 /// When a cluster does not start, an uncontended operation fails, or the accounts do not add up.
-pub async fn transactions(options: &TransactionOptions) -> anyhow::Result<TransactionFigures> {
-    std::fs::create_dir_all(&options.folder)?;
-    let folders = [
-        tempfile::tempdir_in(&options.folder)?,
-        tempfile::tempdir_in(&options.folder)?,
-    ];
-    let own = Godwit {
-        settings: options.settings.clone(),
-        ..Godwit::own(SHARDS, Route::Stream)?
-    };
-    let cluster = own.start(folders[0].path(), HOSTS).await?;
-    let (client, mut comparisons) = (connect(&cluster).await?, Vec::new());
+pub async fn transactions(
+    options: &TransactionOptions,
+    measurement: &MeasurementArgs,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let (folder, own) = (measurement.scratch()?, measurement.godwit(SHARDS)?);
+    let (rounds, turn) = (options.rounds, Duration::from_millis(options.turn_ms.into()));
+    let cluster = own.start(&folder.path().join("own"), HOSTS).await?;
     if let Some(program) = &options.baseline {
         let baseline = Godwit {
             program: vec![program.clone()],
             ..own
-        }
-        .start(folders[1].path(), HOSTS)
-        .await?;
-        for (what, kind) in [
-            ("host CPU per put (µs), baseline and this", Plain::Put),
-            ("host CPU per get (µs), baseline and this", Plain::Get),
-        ] {
-            let mut rounds = Vec::new();
-            for _ in 0..options.rounds {
-                rounds.push((
-                    cpu_us(&baseline, kind, options.turn).await?,
-                    cpu_us(&cluster, kind, options.turn).await?,
-                ));
-            }
-            comparisons.push(Comparison::of(what, rounds));
+        };
+        let baseline = baseline.start(&folder.path().join("baseline"), HOSTS).await?;
+        report.begin_table("Hosts' CPU time, µs");
+        for (name, kind) in [("a put", Plain::Put), ("a get", Plain::Get)] {
+            let measure = async |side: usize| cpu_us([&baseline, &cluster][side], kind, turn).await;
+            alternate(report, name, ["Baseline", "This build"], rounds, measure).await?;
         }
     }
-    for (what, kind) in [
-        ("two puts (ms), in one shard and in two", Commit::Puts),
-        ("a transfer (ms), in one shard and in two", Commit::Transfer),
-        (
-            "a repeated transfer (ms), in one shard and in two",
-            Commit::RepeatedTransfer,
-        ),
+    let client = connect(&cluster).await?;
+    report.begin_table("Median latency, ms");
+    for (name, kind) in [
+        ("two puts", Commit::Puts),
+        ("a transfer", Commit::Transfer),
+        ("a repeated transfer", Commit::RepeatedTransfer),
     ] {
-        let mut rounds = Vec::new();
-        for _ in 0..options.rounds {
-            rounds.push((
-                latency_ms(&client, kind, 1, options.turn).await?,
-                latency_ms(&client, kind, ACCOUNTS - 1, options.turn).await?,
-            ));
-        }
-        comparisons.push(Comparison::of(what, rounds));
+        let measure = async |side: usize| latency_ms(&client, kind, [1, ACCOUNTS - 1][side], turn).await;
+        alternate(report, name, ["One shard", "Two shards"], rounds, measure).await?;
     }
-    let (hot, hot_failures) = compare_hot(&cluster, options).await?;
-    comparisons.push(hot);
+    Box::pin(compare_hot(&cluster, rounds, turn, report)).await?;
     let contenders = try_join_all((0..CONTENDERS).map(|_| connect(&cluster))).await?;
-    Ok(TransactionFigures {
-        comparisons,
-        hot_failures,
-        ..contend(&contenders, any_two_accounts, options.turn * options.rounds).await?
-    })
+    let contended = contend(&contenders, any_two_accounts, turn * rounds).await?;
+    let by_client = || contended.transfers.iter().map(|count| *count as f64);
+    report.begin_table(format!("{CONTENDERS} clients on {ACCOUNTS} accounts"));
+    report.add("transfers per second", contended.per_s);
+    report.add("fewest of a client", by_client().fold(f64::NAN, f64::min));
+    report.add("most of a client", by_client().fold(f64::NAN, f64::max));
+    report.add("failed", contended.failures as f64);
+    report.add("slowest, ms", contended.slowest.as_secs_f64() * 1e3);
+    Ok(())
 }
 
-/// Transfers between two accounts in two shards, by one client and by many. Also returns the failures.
-async fn compare_hot(cluster: &Cluster, options: &TransactionOptions) -> anyhow::Result<(Comparison, u64)> {
-    let clients = try_join_all((0..=HOT_CLIENTS).map(|_| connect(cluster))).await?;
-    let (mut rounds, mut failures, hot) = (Vec::new(), 0, || (0, ACCOUNTS / 2));
-    for _ in 0..options.rounds {
-        let one = contend(&clients[..1], hot, options.turn).await?;
-        let many = contend(&clients[1..], hot, options.turn).await?;
-        rounds.push((one.transfers_per_s, many.transfers_per_s));
-        failures += one.failures + many.failures;
+/// Measures two sides in turn. Adds the median of each, and that of the rounds' ratios.
+async fn alternate(
+    report: &mut Report,
+    name: &str,
+    columns: [&str; 2],
+    rounds: u32,
+    mut measure: impl AsyncFnMut(usize) -> anyhow::Result<f64>,
+) -> anyhow::Result<()> {
+    let mut samples = Vec::new();
+    for _ in 0..rounds {
+        let (reference, measured) = (measure(0).await?, measure(1).await?);
+        samples.push([reference, measured, measured / reference]);
     }
-    Ok((
-        Comparison::of("hot transfers per second, by 1 client and by 120", rounds),
-        failures,
-    ))
+    for (at, column) in columns.into_iter().chain(["Ratio"]).enumerate() {
+        report.add_in(
+            column,
+            name,
+            median(samples.iter().map(|round| round[at]).collect()),
+        );
+    }
+    Ok(())
+}
+
+/// Transfers between two accounts in two shards, by one client and by many.
+async fn compare_hot(
+    cluster: &Cluster,
+    rounds: u32,
+    turn: Duration,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let clients = try_join_all((0..=HOT_CLIENTS).map(|_| connect(cluster))).await?;
+    let (columns, mut failures) = (["1 client", &format!("{HOT_CLIENTS} clients")], [0; 2]);
+    let measure = async |side: usize| {
+        let contended = contend([&clients[..1], &clients[1..]][side], || (0, ACCOUNTS / 2), turn).await?;
+        failures[side] += contended.failures;
+        Ok(contended.per_s)
+    };
+    report.begin_table("Two hot accounts");
+    alternate(report, "transfers per second", columns, rounds, measure).await?;
+    for (column, failures) in columns.into_iter().zip(failures) {
+        report.add_in(column, "failed", failures as f64);
+    }
+    Ok(())
 }
 
 fn any_two_accounts() -> (u8, u8) {
@@ -214,8 +206,8 @@ async fn contend(
     clients: &[Client],
     choose: fn() -> (u8, u8),
     length: Duration,
-) -> anyhow::Result<TransactionFigures> {
-    let (began, mut figures) = (Instant::now(), TransactionFigures::default());
+) -> anyhow::Result<Contended> {
+    let (began, mut figures) = (Instant::now(), Contended::default());
     let contenders = clients.iter().map(|client| async move {
         let (mut done, mut failures, mut slowest) = (0, 0, Duration::ZERO);
         while began.elapsed() < length {
@@ -231,9 +223,9 @@ async fn contend(
     for (done, failures, slowest) in join_all(contenders).await {
         figures.transfers.push(done);
         figures.failures += failures;
-        figures.slowest_ms = figures.slowest_ms.max(slowest.as_secs_f64() * 1e3);
+        figures.slowest = figures.slowest.max(slowest);
     }
-    figures.transfers_per_s = figures.transfers.iter().sum::<u64>() as f64 / began.elapsed().as_secs_f64();
+    figures.per_s = figures.transfers.iter().sum::<u64>() as f64 / began.elapsed().as_secs_f64();
     let snapshot = clients[0].snapshot(KeyRange::all()).await?;
     let accounts = try_join_all((0..ACCOUNTS).map(|number| snapshot.get(account(number)))).await?;
     let sum: i64 = accounts.into_iter().map(|found| balance(found.pair)).sum();
@@ -259,47 +251,4 @@ fn account(number: u8) -> Vec<u8> {
 fn balance(pair: Option<KeyValue>) -> i64 {
     pair.and_then(|pair| std::str::from_utf8(&pair.value).ok()?.parse().ok())
         .unwrap_or(0)
-}
-
-impl Comparison {
-    fn of(what: &'static str, rounds: Vec<(f64, f64)>) -> Self {
-        let ratio = median(
-            rounds
-                .iter()
-                .map(|(reference, measured)| measured / reference)
-                .collect(),
-        );
-        let (reference, measured) = rounds.into_iter().unzip();
-        Self {
-            what,
-            reference: median(reference),
-            measured: median(measured),
-            ratio,
-        }
-    }
-}
-
-impl fmt::Display for TransactionFigures {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Comparison {
-            what,
-            reference,
-            measured,
-            ratio,
-        } in &self.comparisons
-        {
-            writeln!(f, "{what}: {reference:.2}, {measured:.2}; ratio {ratio:.2}")?;
-        }
-        writeln!(f, "hot transfers that failed: {}", self.hot_failures)?;
-        write!(
-            f,
-            "{CONTENDERS} clients on {ACCOUNTS} accounts: {:.0} transfers/s, ",
-            self.transfers_per_s
-        )?;
-        writeln!(
-            f,
-            "{} failed, slowest {:.0} ms; by client {:?}",
-            self.failures, self.slowest_ms, self.transfers
-        )
-    }
 }

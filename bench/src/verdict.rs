@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// Whether a target was met.
 #[derive(Clone, Debug, Serialize)]
-pub struct Verdict {
+pub(crate) struct Verdict {
     /// The figure and its bound.
     pub target: String,
     /// The figure.

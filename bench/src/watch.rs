@@ -5,20 +5,20 @@
 //! delivery is timed from when its write was due, the write included.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
 use client::{Client, ClientConfig, KeyRange, Watch, WatchOptions};
-use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::load::{Latencies, due};
-use crate::peer::{Godwit, Peer, Route};
+use crate::load::{Latencies, OpenLoop};
+use crate::measurement::MeasurementArgs;
+use crate::peer::Peer;
+use crate::process::usage_of;
+use crate::report::{MIB, Report};
 
 const HOSTS: usize = 3;
 /// Connections of the watchers.
@@ -32,45 +32,17 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const LOOK_PAUSE: Duration = Duration::from_millis(5);
 
 /// What is measured.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct WatchLoad {
-    /// Watches, all on the home of one shard.
-    pub watches: usize,
+    /// Watches, all on one host: of one key each, and one in a thousand of all keys.
+    #[arg(long, default_value_t = 10_000)]
+    watches: usize,
     /// Writes begun a second.
-    pub per_s: f64,
-    /// Seconds of writes.
-    pub seconds: f64,
-    /// Where the cluster's data lies meanwhile.
-    pub folder: PathBuf,
-    /// More settings of the hosts, as `field=value`.
-    pub settings: Vec<String>,
-}
-
-/// What came of it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct WatchReport {
-    /// Watches.
-    pub watches: usize,
-    /// Writes.
-    pub writes: u64,
-    /// Changes that were to be told, over all watches.
-    pub due: u64,
-    /// Changes that were told.
-    pub told: u64,
-    /// Changes that were not, or not in time.
-    pub missing: u64,
-    /// Changes that were told out of turn.
-    pub out_of_order: u64,
-    /// From when a write was due until its change was told, in microseconds, at 50 %.
-    pub p50_us: f64,
-    /// The same at 99 %.
-    pub p99_us: f64,
-    /// How long it took to make the watches, in seconds.
-    pub made_s: f64,
-    /// Resident memory of the shard's home before there were watches, in bytes...
-    pub home_bytes_before: u64,
-    /// ... and at the end.
-    pub home_bytes_after: u64,
+    #[arg(long, default_value_t = 1_000.0)]
+    per_s: f64,
+    /// Of writes.
+    #[arg(long, default_value_t = 20.0)]
+    seconds: f64,
 }
 
 /// What all watches were told.
@@ -85,17 +57,19 @@ struct Told {
 ///
 /// # Errors
 /// When the cluster does not start, or a watch or a write fails.
-pub async fn watch(options: &WatchLoad) -> anyhow::Result<WatchReport> {
-    std::fs::create_dir_all(&options.folder)?;
-    let folder = tempfile::tempdir_in(&options.folder).context("a folder for the cluster")?;
-    let mut godwit = Godwit::own(1, Route::Stream)?;
-    godwit.settings.clone_from(&options.settings);
+pub async fn watch(
+    options: &WatchLoad,
+    measurement: &MeasurementArgs,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let (folder, godwit) = (measurement.scratch()?, measurement.godwit(1)?);
     let cluster = godwit.start(folder.path(), HOSTS).await?;
-    let home = &cluster.hosts[godwit.leader(&cluster).await?];
-    let home_bytes_before = home.usage()?.resident_bytes;
+    let home = cluster.hosts[godwit.leader(&cluster).await?].id();
+    let home_mib = || usage_of(home).map(|usage| usage.resident_bytes as f64 / MIB);
+    report.add("the home's memory before the watches, MiB", home_mib()?);
     let begun = Instant::now();
     let watches = make(options, &cluster.endpoints).await?;
-    let made_s = begun.elapsed().as_secs_f64();
+    report.add("seconds to make the watches", begun.elapsed().as_secs_f64());
 
     let told = Arc::new(Mutex::new(Told::default()));
     let mut readers = JoinSet::new();
@@ -113,19 +87,24 @@ pub async fn watch(options: &WatchLoad) -> anyhow::Result<WatchReport> {
     drop(tokio::time::timeout(PATIENCE, all_told).await);
     readers.shutdown().await;
     let told = told.lock().unwrap_or_else(PoisonError::into_inner);
-    Ok(WatchReport {
-        watches: options.watches,
-        writes,
-        due,
-        told: told.told,
-        missing: due.saturating_sub(told.told),
-        out_of_order: told.out_of_order,
-        p50_us: told.latencies.quantile_us(0.5),
-        p99_us: told.latencies.quantile_us(0.99),
-        made_s,
-        home_bytes_before,
-        home_bytes_after: home.usage()?.resident_bytes,
-    })
+    for (name, value) in [
+        ("writes", writes as f64),
+        ("events delivered", told.told as f64),
+        (
+            "from when a write was due: p50, ms",
+            told.latencies.quantile_us(0.5) / 1e3,
+        ),
+        (
+            "from when a write was due: p99, ms",
+            told.latencies.quantile_us(0.99) / 1e3,
+        ),
+        ("the home's memory at the end, MiB", home_mib()?),
+    ] {
+        report.add(name, value);
+    }
+    report.at_most("events missing", due.saturating_sub(told.told) as f64, 0.0);
+    report.at_most("events out of order", told.out_of_order as f64, 0.0);
+    Ok(())
 }
 
 fn key(number: usize) -> String {
@@ -180,31 +159,18 @@ async fn write(options: &WatchLoad, endpoints: &[String], clock: Instant) -> any
     let client = Client::connect(ClientConfig::new(endpoints)).await?;
     let keys = options.watches - options.watches / OF_ALL;
     let total = (options.per_s * options.seconds) as u64;
-    let began = Instant::now();
-    let mut ticks = due(began, options.per_s)?;
-    let mut writing: JoinSet<Result<_, client::MutationError>> = JoinSet::new();
-    let mut failed = None;
-    let mut begun = 0;
-    while begun < total {
-        let due = ticks.recv().await.context("nobody keeps time")?.min(total);
-        for number in begun..due {
-            let due = began - clock + Duration::from_secs_f64((number + 1) as f64 / options.per_s);
-            let (turn, at) = (number / keys as u64 + 1, usize::try_from(number % keys as u64)?);
-            let (client, value) = (client.clone(), format!("{turn} {}", due.as_nanos()));
-            writing.spawn(async move { client.put(key(at), value).await });
-        }
-        begun = due;
+    let (mut open, mut writing) = (OpenLoop::start(options.per_s)?, JoinSet::new());
+    for _ in 0..total {
+        let (number, due) = open.next().await.context("nobody keeps time")?;
+        let (turn, at) = (number / keys as u64 + 1, usize::try_from(number % keys as u64)?);
+        let (client, value) = (client.clone(), format!("{turn} {}", (due - clock).as_nanos()));
+        writing.spawn(async move { client.put(key(at), value).await.map(drop) });
         while let Some(written) = writing.try_join_next() {
-            failed = failed.or(written?.err());
+            written?.context("a write failed")?;
         }
     }
-    while let Some(written) = writing.join_next().await {
-        failed = failed.or(written?.err());
-    }
-    match failed {
-        Some(error) => Err(error).context("a write failed"),
-        None => Ok(total),
-    }
+    let written: Result<(), _> = writing.join_all().await.into_iter().collect();
+    written.map(|()| total).context("a write failed")
 }
 
 /// Which of its key's writes a value is, and when that was due.
@@ -212,34 +178,6 @@ fn stamp_of(value: &[u8]) -> Option<(u64, Duration)> {
     let text = std::str::from_utf8(value).ok()?;
     let (turn, due) = text.split_once(' ')?;
     Some((turn.parse().ok()?, Duration::from_nanos(due.parse().ok()?)))
-}
-
-impl fmt::Display for WatchReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-        writeln!(
-            f,
-            "{} watches, made in {:.1} s; {} writes",
-            self.watches, self.made_s, self.writes
-        )?;
-        writeln!(
-            f,
-            "{} of {} changes told, {} missing, {} out of order",
-            self.told, self.due, self.missing, self.out_of_order
-        )?;
-        writeln!(
-            f,
-            "told after {:.1} ms, p99 {:.1} ms",
-            self.p50_us / 1e3,
-            self.p99_us / 1e3
-        )?;
-        writeln!(
-            f,
-            "the home's memory: {:.0} MiB before the watches, {:.0} MiB at the end",
-            mebibytes(self.home_bytes_before),
-            mebibytes(self.home_bytes_after)
-        )
-    }
 }
 
 #[cfg(test)]

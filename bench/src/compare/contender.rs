@@ -61,11 +61,6 @@ impl Contender {
         }
     }
 
-    /// Whether it has such a workload: a unary call cannot watch.
-    pub(super) fn serves(&self, kind: Kind) -> bool {
-        (self.route, kind) != (Route::Unary, Kind::Watch)
-    }
-
     /// All ways to make so many connections.
     pub(super) async fn ways(&self, cluster: &Cluster, connections: usize) -> anyhow::Result<Vec<Way>> {
         let places = self.peer.accesses(cluster, connections).await?.len();

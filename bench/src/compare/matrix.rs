@@ -91,7 +91,7 @@ impl Matrix {
             value_bytes: vec![256, 4096],
             clients: vec![1, 16, 64, 256, 1024],
             shards: vec![1, 16],
-            routes: vec![Route::Stream, Route::Unary, Route::Etcd],
+            routes: vec![Route::Stream, Route::Etcd],
             connections: vec![1, 16, 64],
             key_count: 100_000,
             rounds: 3,
@@ -106,7 +106,7 @@ impl Matrix {
     /// What tells most, within five minutes.
     pub fn quick() -> Self {
         Self {
-            routes: vec![Route::Stream, Route::Unary],
+            routes: vec![Route::Stream],
             kinds: vec![Kind::Put, Kind::Get, Kind::LeaseGet, Kind::Mix],
             keys: vec![Keys::Uniform],
             value_bytes: vec![256],

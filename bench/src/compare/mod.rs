@@ -6,7 +6,6 @@ mod page;
 mod rounds;
 mod row;
 mod scenarios;
-mod secure;
 mod table;
 mod turns;
 
@@ -14,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use godwit_localcluster::Certificates;
 use tokio::time::Instant;
 
 use contender::{Alike, Contender, Way};
@@ -22,7 +22,6 @@ pub use page::render_page;
 use rounds::Rounds;
 pub use row::{Figures, Outcome, Report, Row};
 pub use scenarios::Scenario;
-pub use secure::{SecureOptions, SecureRow, compare_secure};
 use turns::{Side, Turns};
 
 use crate::load::{Load, Measured, Pace};
@@ -70,7 +69,7 @@ pub async fn compare(
     told: impl FnMut(&Report),
 ) -> anyhow::Result<()> {
     let etcd = Etcd::find(options.etcd.as_deref())?;
-    compare_with(options, |_| Box::new(etcd.clone()), report, told).await?;
+    compare_with(options, None, |_| Box::new(etcd.clone()), report, told).await?;
     if options.matrix.routes.contains(&Route::Etcd) && options.matrix.limit.is_none() {
         let own = Godwit {
             settings: options.settings.clone(),
@@ -102,12 +101,39 @@ pub async fn compare_builds(
             ..own.clone()
         })
     };
-    compare_with(options, peer, report, progress).await
+    compare_with(options, None, peer, report, progress).await
 }
 
-/// Measures the matrix. `peer` gives the store that a cluster of this build is compared with.
+/// Compares a cluster with mutual TLS and rights with a plaintext one, which is the peer.
+///
+/// # Errors
+/// When a cluster does not start, or any operation fails.
+pub async fn compare_secure(
+    options: &Options,
+    report: &mut Report,
+    progress: impl FnMut(&Report),
+) -> anyhow::Result<()> {
+    std::fs::create_dir_all(&options.folder)?;
+    let folder = tempfile::tempdir_in(&options.folder)?;
+    let certificates = Certificates::create(&folder.path().join("certs"))?;
+    compare_with(
+        options,
+        Some(certificates),
+        |own| Box::new(own.clone()),
+        report,
+        progress,
+    )
+    .await?;
+    report.version += " with TLS and rights";
+    anyhow::ensure!(report.remarks().is_empty(), "operations failed");
+    Ok(())
+}
+
+/// Measures the matrix. `peer` gives the store that a cluster of this build is compared with. Only this
+/// build gets the certificates.
 async fn compare_with(
     options: &Options,
+    certificates: Option<Certificates>,
     peer: impl Fn(&Godwit) -> Box<dyn Peer>,
     report: &mut Report,
     mut progress: impl FnMut(&Report),
@@ -117,6 +143,7 @@ async fn compare_with(
             let mut own = Godwit::own(*shards, Route::Stream)?;
             own.settings = options.settings.clone();
             let peer = peer(&own);
+            own.certificates = certificates.clone();
             report.peer_version = peer.version()?;
             report.version = own.version()?;
             let mut stage = Stage::set(options, own, peer, *value_bytes).await?;
@@ -163,7 +190,7 @@ impl<'a> Stage<'a> {
             };
             let godwit: Box<dyn Peer> = match route {
                 Route::Etcd => Box::new(Keyspace(godwit)),
-                Route::Stream | Route::Unary => Box::new(godwit),
+                Route::Stream => Box::new(godwit),
             };
             contenders.push(Contender::new(Side::Godwit, *route, godwit));
         }
@@ -223,10 +250,7 @@ impl<'a> Stage<'a> {
             place: 1,
             connections: FILL_CONNECTIONS,
         };
-        // The native routes share their keys; a keyspace and etcd each have their own.
-        let (etcd, native): (Vec<_>, Vec<_>) =
-            (0..self.contenders.len()).partition(|place| self.contenders[*place].route == Route::Etcd);
-        for place in native.into_iter().take(1).chain(etcd) {
+        for place in 0..self.contenders.len() {
             let filled = self.turn(place, way, &cell, 0.0, 0).await?.measured;
             if let Some(failure) = filled.first_failure {
                 anyhow::bail!(
@@ -248,10 +272,8 @@ impl<'a> Stage<'a> {
         let alike: BTreeSet<Alike> = cells.iter().map(Alike::of).collect();
         for place in 0..self.contenders.len() {
             for alike in &alike {
-                if self.contenders[place].serves(alike.kind) {
-                    let best = self.best_way(place, *alike).await?;
-                    self.contenders[place].settle(*alike, best);
-                }
+                let best = self.best_way(place, *alike).await?;
+                self.contenders[place].settle(*alike, best);
             }
         }
         Ok(())
@@ -316,12 +338,9 @@ impl<'a> Stage<'a> {
     /// The contenders take turns at a cell, `rounds` times, or as often as there is time for.
     async fn measured(&mut self, cell: &Cell, left_out: &mut Vec<String>) -> anyhow::Result<Vec<Row>> {
         let matrix = &self.options.matrix;
-        let places: Vec<usize> = (0..self.contenders.len())
-            .filter(|place| self.contenders[*place].serves(cell.kind))
-            .collect();
-        let way = |place: &usize| self.contenders[*place].way(cell);
-        let ways: Vec<Way> = places.iter().map(way).collect::<anyhow::Result<_>>()?;
-        let mut samples: Vec<Vec<Sample>> = places.iter().map(|_| Vec::new()).collect();
+        let ways = self.contenders.iter().map(|contender| contender.way(cell));
+        let ways: Vec<Way> = ways.collect::<anyhow::Result<_>>()?;
+        let mut samples: Vec<Vec<Sample>> = ways.iter().map(|_| Vec::new()).collect();
         for round in 0..matrix.rounds {
             let began = Instant::now();
             if !self.rounds.may_begin(began, round) {
@@ -331,8 +350,8 @@ impl<'a> Stage<'a> {
                 ));
                 break;
             }
-            for at in self.rounds.order(places.len()) {
-                let sample = self.turn(places[at], ways[at], cell, matrix.seconds, round);
+            for at in self.rounds.order(ways.len()) {
+                let sample = self.turn(at, ways[at], cell, matrix.seconds, round);
                 samples[at].push(sample.await?);
             }
             self.rounds.ended(began.elapsed());
@@ -343,11 +362,11 @@ impl<'a> Stage<'a> {
         let outcomes: Vec<Outcome> = samples.iter().map(|samples| Outcome::of(samples)).collect();
         let (peer, own) = outcomes.split_last().context("no contenders")?;
         let peer_connections = ways.last().map_or(0, |way| way.connections);
-        let reached = places.iter().zip(&ways);
-        let rows = reached.zip(own).map(|((place, way), outcome)| Row {
+        let reached = self.contenders.iter().zip(&ways);
+        let rows = reached.zip(own).map(|((contender, way), outcome)| Row {
             shards: self.shards,
             value_bytes: self.value_bytes,
-            path: self.contenders[*place].route,
+            path: contender.route,
             connections: way.connections,
             peer_connections,
             ..Row::of(cell, outcome, peer)

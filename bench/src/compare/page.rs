@@ -28,8 +28,7 @@ pub fn render_page(report: &Report) -> String {
         section("Failures, and what was left out", &list(&report.remarks())),
         section(
             "All figures",
-            &(table(&COLUMNS, &rows)
-                + &list(&Vec::from_iter(report.scenarios.iter().map(ToString::to_string))))
+            &(table(&COLUMNS, &rows) + &list(&report.scenario_lines()))
         )
     );
     document("godwit beside etcd", &content)

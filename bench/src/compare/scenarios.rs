@@ -2,7 +2,6 @@
 //!
 //! Both stores get fresh clusters and the same client. Lists and watches are spread over all three members.
 
-use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -36,16 +35,6 @@ pub struct Scenario {
     pub godwit: f64,
     /// The peer's.
     pub peer: f64,
-}
-
-impl fmt::Display for Scenario {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}: godwit {:.1}, the peer {:.1}",
-            self.name, self.godwit, self.peer
-        )
-    }
 }
 
 pub(super) async fn measure(

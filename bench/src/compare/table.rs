@@ -4,7 +4,7 @@ use std::fmt;
 
 use comfy_table::Table;
 
-use super::{Cell, Figures, Report, Row};
+use super::{Cell, Figures, Report, Row, Scenario};
 use crate::load::Pace;
 
 pub(super) const COLUMNS: [&str; 14] = [
@@ -35,11 +35,8 @@ impl fmt::Display for Report {
         }
         writeln!(f, "{table}")?;
         writeln!(f, "latencies, processor time, failures: godwit's / the peer's")?;
-        for scenario in &self.scenarios {
-            writeln!(f, "{scenario}")?;
-        }
-        for remark in self.remarks() {
-            writeln!(f, "{remark}")?;
+        for line in [self.scenario_lines(), self.remarks()].concat() {
+            writeln!(f, "{line}")?;
         }
         Ok(())
     }
@@ -57,6 +54,11 @@ impl fmt::Display for Row {
 }
 
 impl Report {
+    pub(super) fn scenario_lines(&self) -> Vec<String> {
+        let line = |it: &Scenario| format!("{}: godwit {:.1}, the peer {:.1}", it.name, it.godwit, it.peer);
+        self.scenarios.iter().map(line).collect()
+    }
+
     /// What a reader of the figures must know: which of them are of a store that failed, and what there was no time for.
     pub(super) fn remarks(&self) -> Vec<String> {
         let failed = |row: &Row| Some(format!("{}: {}", row.name(), row.failures()?));

@@ -12,6 +12,7 @@ use godwit_etcd::{
     Client, Endpoint,
     pb::{RangeRequest, StatusRequest},
 };
+use godwit_localcluster::free_address;
 use godwit_net::DelayedIo;
 use placement::Zone;
 use placement::planner::RttMatrix;
@@ -23,7 +24,6 @@ use super::layout::{Layout, MEMBERS};
 use super::relay;
 use crate::peer::etcd::{Member, move_leader, put_request};
 use crate::peer::{Cluster, Etcd};
-use crate::process::free_address;
 
 /// Dropping it ends the members and their relays.
 pub(super) struct GeoEtcd {

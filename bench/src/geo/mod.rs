@@ -11,5 +11,5 @@ mod report;
 mod run;
 pub mod users;
 
-pub use report::{GeoReport, Goal, Latencies, Row, StoreName};
+pub use report::{Goal, StoreName};
 pub use run::{GeoOptions, geo, geo_without_model};

@@ -16,10 +16,12 @@ use placement::Zone;
 use placement::planner::RttMatrix;
 use server::cli::ReadsArg;
 
+use super::Goal;
 use super::etcd::GeoEtcd;
 use super::layout::{Layout, MEMBERS};
-use super::{GeoReport, Goal, Row, StoreName};
+use super::report::{Replayed, add_replays};
 use crate::peer::{Etcd, Godwit, Peer, Route};
+use crate::report::Report;
 
 /// A day takes three minutes.
 const CLOCK_SPEED: u32 = 480;
@@ -54,24 +56,14 @@ struct Replay<'a> {
 ///
 /// # Errors
 /// When the trace cannot be used, or a cluster does not start or keep its leader.
-pub async fn geo(options: &GeoOptions) -> anyhow::Result<GeoReport> {
-    let (etcd, begun) = begin(options)?;
+pub async fn geo(options: &GeoOptions, report: &mut Report) -> anyhow::Result<()> {
+    let etcd = begin(options, report)?;
     let prepared = Prepared::new(&options.workload)?;
     let scenario = &prepared.scenario;
-    println!(
-        "{}\n{}",
-        scenario.describe_replay(CLOCK_SPEED),
-        scenario.describe_network()
-    );
-    let mut report = GeoReport {
-        trace: scenario.name.clone(),
-        from_ms: scenario.plan.slice.from_ms,
-        shards: prepared.shards(),
-        network: scenario.describe_network(),
-        settings: [WarmStart::changed_settings(CLOCK_SPEED), options.settings.clone()].concat(),
-        clock_speed: CLOCK_SPEED,
-        ..begun
-    };
+    report.add_condition(scenario.describe_replay(CLOCK_SPEED));
+    report.add_condition(scenario.describe_network());
+    let settings = WarmStart::changed_settings(CLOCK_SPEED).join(", ");
+    report.add_condition(format!("{} shards; settings: {settings}", prepared.shards()));
     let replay = Replay {
         sites: &scenario.sites,
         rtt: &scenario.rtt,
@@ -86,9 +78,9 @@ pub async fn geo(options: &GeoOptions) -> anyhow::Result<GeoReport> {
         let theirs = run_etcd(&etcd, goal, &replay, directory.path()).await?;
         println!("\ngodwit, surviving a {goal}");
         let ours = run_godwit(options, goal, &prepared, directory.path()).await?;
-        report.add(ours, theirs);
+        add_replays(report, goal, &ours, &theirs);
     }
-    Ok(report)
+    Ok(())
 }
 
 /// Runs the comparison on a default cluster with the read rule `reads`, and with `writes_percent` of the trace's reads
@@ -100,8 +92,9 @@ pub async fn geo_without_model(
     options: &GeoOptions,
     reads: ReadsArg,
     writes_percent: u8,
-) -> anyhow::Result<GeoReport> {
-    let (etcd, begun) = begin(options)?;
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let etcd = begin(options, report)?;
     let untrained = Untrained::read(&options.workload.source, options.workload.days, writes_percent)?;
     let Untrained {
         name,
@@ -110,23 +103,12 @@ pub async fn geo_without_model(
         sites,
         rtt,
     } = &untrained;
-    let mut report = GeoReport {
-        trace: name.clone(),
-        from_ms: plan.slice.from_ms,
-        shards: 1,
-        operations_per_s: OPERATIONS_PER_S,
-        network: untrained.describe_network(),
-        read_rule: placement::ReadRule::from(reads).to_string(),
-        writes_percent,
-        warm_up_rows: plan.windows[0].rows.len(),
-        ..begun
-    };
-    println!(
-        "{name}: {} accesses, of which the first {} are not measured\n{}",
+    report.add_condition(format!(
+        "{name}: {} accesses at {OPERATIONS_PER_S} a second, of which the first {} are not measured",
         plan.rows(),
-        report.warm_up_rows,
-        report.network
-    );
+        plan.windows[0].rows.len()
+    ));
+    report.add_condition(untrained.describe_network());
     let replay = Replay {
         sites,
         rtt,
@@ -140,7 +122,10 @@ pub async fn geo_without_model(
         let directory = tempfile::tempdir_in(&options.directory)?;
         println!("\netcd, surviving a {goal}");
         let theirs = run_etcd(&etcd, goal, &replay, directory.path()).await?;
-        println!("\ngodwit, surviving a {goal}, reads {}", report.read_rule);
+        println!(
+            "\ngodwit, surviving a {goal}, reads {}",
+            placement::ReadRule::from(reads)
+        );
         let cluster = untrained
             .start(
                 &program,
@@ -151,29 +136,23 @@ pub async fn geo_without_model(
             )
             .await?;
         let (run, replayer) = untrained.run(&cluster).await?;
-        let ours = Row {
+        let ours = Replayed {
             lost_writes: replayer.verify().await,
             errors: replayer.errors(),
-            ..Row::new(StoreName::Godwit, goal, &run.measured, run.price)
+            measured: run.measured,
+            price: run.price,
         };
-        report.add(ours, theirs);
+        add_replays(report, goal, &ours, &theirs);
     }
-    Ok(report)
+    Ok(())
 }
 
-/// Finds etcd, and fills in the part of the report that does not depend on the trace.
-fn begin(options: &GeoOptions) -> anyhow::Result<(Etcd, GeoReport)> {
+/// Finds etcd, and makes the data directory.
+fn begin(options: &GeoOptions, report: &mut Report) -> anyhow::Result<Etcd> {
     let etcd = Etcd::find(options.etcd.as_deref())?;
     std::fs::create_dir_all(&options.directory).with_context(|| options.directory.display().to_string())?;
-    let report = GeoReport {
-        days: options.workload.days,
-        godwit_version: Godwit::own(1, Route::Stream)?.version()?,
-        etcd_version: etcd.version()?,
-        settings: options.settings.clone(),
-        read_rule: placement::ReadRule::Index.to_string(),
-        ..GeoReport::default()
-    };
-    Ok((etcd, report))
+    report.add_condition(etcd.version()?);
+    Ok(etcd)
 }
 
 fn survive(goal: Goal) -> Survive {
@@ -188,7 +167,7 @@ async fn run_godwit(
     goal: Goal,
     prepared: &Prepared,
     directory: &Path,
-) -> anyhow::Result<Row> {
+) -> anyhow::Result<Replayed> {
     let program = Godwit::own(prepared.shards(), Route::Stream)?.program;
     let (start, policy) = (
         WarmStart::new(prepared, directory, CLOCK_SPEED)?,
@@ -197,14 +176,20 @@ async fn run_godwit(
     let rules = (survive(goal), ReadRule::Index);
     let cluster = start.launch(&program, policy, rules, &options.settings).await?;
     let outcome = start.measure(policy, cluster).await?;
-    Ok(Row {
+    Ok(Replayed {
         lost_writes: outcome.lost_writes,
         errors: outcome.errors,
-        ..Row::new(StoreName::Godwit, goal, &outcome.run.measured, outcome.run.price)
+        measured: outcome.run.measured,
+        price: outcome.run.price,
     })
 }
 
-async fn run_etcd(etcd: &Etcd, goal: Goal, replay: &Replay<'_>, directory: &Path) -> anyhow::Result<Row> {
+async fn run_etcd(
+    etcd: &Etcd,
+    goal: Goal,
+    replay: &Replay<'_>,
+    directory: &Path,
+) -> anyhow::Result<Replayed> {
     let layout = Layout::best(goal, replay.sites, replay.rtt, &operations(replay));
     let layout = layout.context("etcd needs three regions")?;
     let store = GeoEtcd::start(etcd, &layout, replay.sites, replay.rtt, directory).await?;
@@ -238,11 +223,11 @@ async fn run_etcd(etcd: &Etcd, goal: Goal, replay: &Replay<'_>, directory: &Path
         replicas_per_shard: MEMBERS as f64,
         ..Price::default()
     };
-    Ok(Row {
+    Ok(Replayed {
         lost_writes: replayer.verify().await,
         errors: replayer.errors(),
-        leader: Some(layout.leader.0),
-        ..Row::new(StoreName::Etcd, goal, &measured, price)
+        measured,
+        price,
     })
 }
 

@@ -12,15 +12,14 @@ use client::proto::{
 };
 use client::{AdminClient, Client};
 use futures_util::future::try_join_all;
-use godwit_localcluster::{HostSpec, LocalCluster};
+use godwit_localcluster::{HostSpec, LocalCluster, free_address};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::report::PartReport;
 use crate::elections::Elections;
 use crate::peer::{Godwit, within};
-use crate::process::free_address;
+use crate::report::Report;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Listing the shards costs the controller CPU time, which is being measured.
@@ -246,7 +245,7 @@ impl Cluster {
         &self,
         phase: &str,
         data_bytes: u64,
-        report: &mut PartReport,
+        report: &mut Report,
     ) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {

@@ -1,8 +1,8 @@
 //! The keys of a part: loading them in random order, a steady load on them, and reading them back.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -11,12 +11,11 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
-use super::report::PartReport;
-use crate::load::due;
+use crate::load::{Latencies, OpenLoop};
+use crate::report::Report;
 use crate::wan::connection::Connection;
 use crate::wan::tenant::{SPREAD_KEY_BYTES, Tenant};
 
@@ -152,23 +151,49 @@ impl Dataset {
         &self,
         rate: u32,
         cluster: &mut Cluster,
-        report: &mut PartReport,
-        phases: impl AsyncFnOnce(&mut Cluster, &mut PartReport) -> anyhow::Result<()>,
+        report: &mut Report,
+        phases: impl AsyncFnOnce(&mut Cluster, &mut Report) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let connection = Connection::Godwit(cluster.connect().await?);
-        let (mut in_flight, mut latencies) = (JoinSet::new(), Vec::new());
+        let (mut random, latencies) = (
+            SmallRng::seed_from_u64(self.seed),
+            Arc::new(Mutex::new(Latencies::default())),
+        );
         cluster.count_elections().await?;
-        let outcome = tokio::select! {
-            outcome = self.generate(&connection, rate, &mut in_flight, &mut latencies) => outcome,
-            outcome = phases(cluster, report) => outcome,
-        };
-        latencies.extend(in_flight.join_all().await);
-        latencies.sort();
-        report.figure("Operations", latencies.len() as f64);
-        for (name, percent) in [("median", 50), ("p99", 99), ("maximum", 100)] {
-            if let Some(latency) = latencies.get(latencies.len().saturating_sub(1) * percent / 100) {
-                report.figure(&format!("Latency, {name}, ms"), latency.as_secs_f64() * 1e3);
+        let operation = |number: u64, due: Instant| {
+            let (tenant, connection, failures) =
+                (self.tenant.clone(), connection.clone(), self.failures.clone());
+            let (key, latencies) = (random.random_range(0..self.key_count()), latencies.clone());
+            let slowest_put = number.is_multiple_of(2).then(|| self.slowest_put_micros.clone());
+            async move {
+                let outcome = match slowest_put {
+                    Some(_) => tenant.put(&connection, key).await,
+                    None => tenant.get(&connection, key).await,
+                };
+                if let Err(error) = outcome
+                    && (failures.fetch_add(1, Relaxed) + 1).is_power_of_two()
+                {
+                    eprintln!("an operation failed: {error:#}");
+                }
+                if let Some(slowest) = slowest_put {
+                    slowest.fetch_max(due.elapsed().as_micros() as u64, Relaxed);
+                }
+                latencies
+                    .lock()
+                    .expect("no panic under this lock")
+                    .record(due.elapsed());
             }
+        };
+        let outcome = OpenLoop::start(rate.into())?
+            .during(phases(cluster, report), operation)
+            .await;
+        let latencies = latencies.lock().expect("no panic under this lock").clone();
+        report.add("Operations", latencies.count() as f64);
+        for (name, share) in [("median", 0.5), ("p99", 0.99), ("maximum", 1.0)] {
+            report.add(
+                &format!("Latency, {name}, ms"),
+                latencies.quantile_us(share) / 1e3,
+            );
         }
         outcome.and(self.read_back(cluster).await)
     }
@@ -180,44 +205,5 @@ impl Dataset {
             .read_back(&connection)
             .await
             .context("the keys cannot be read back")
-    }
-
-    async fn generate(
-        &self,
-        connection: &Connection,
-        rate: u32,
-        in_flight: &mut JoinSet<Duration>,
-        latencies: &mut Vec<Duration>,
-    ) -> anyhow::Result<()> {
-        let (mut random, began) = (SmallRng::seed_from_u64(self.seed), Instant::now());
-        let (mut schedule, mut started) = (due(began, rate.into())?, 0);
-        while let Some(count) = schedule.recv().await {
-            for number in std::mem::replace(&mut started, count) + 1..=count {
-                let (tenant, connection, failures) =
-                    (self.tenant.clone(), connection.clone(), self.failures.clone());
-                let key = random.random_range(0..self.key_count());
-                let slowest_put = number.is_multiple_of(2).then(|| self.slowest_put_micros.clone());
-                in_flight.spawn(async move {
-                    let outcome = match slowest_put {
-                        Some(_) => tenant.put(&connection, key).await,
-                        None => tenant.get(&connection, key).await,
-                    };
-                    if let Err(error) = outcome
-                        && (failures.fetch_add(1, Relaxed) + 1).is_power_of_two()
-                    {
-                        eprintln!("an operation failed: {error:#}");
-                    }
-                    let latency = (began + Duration::from_secs(number) / rate).elapsed();
-                    if let Some(slowest) = slowest_put {
-                        slowest.fetch_max(latency.as_micros() as u64, Relaxed);
-                    }
-                    latency
-                });
-            }
-            while let Some(latency) = in_flight.try_join_next() {
-                latencies.push(latency?);
-            }
-        }
-        anyhow::bail!("the load's timer has stopped")
     }
 }

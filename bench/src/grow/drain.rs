@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::GrowOptions;
 use super::cluster::Cluster;
 use super::dataset::Dataset;
-use super::report::PartReport;
+use crate::report::Report;
 
 pub(super) const KEYS_PER_REPLICA: u32 = 16;
 pub(super) const VALUE_BYTES: usize = 100;
@@ -25,7 +25,7 @@ pub(super) async fn measure(
     options: &GrowOptions,
     cluster: &mut Cluster,
     dataset: &Dataset,
-    report: &mut PartReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     let request = InitRequest {
         shards: (options.replicas * HOSTS).div_ceil(REPLICAS),
@@ -45,14 +45,14 @@ pub(super) async fn measure(
     dataset.under_load(options.rate, cluster, report, drain).await
 }
 
-async fn drain(cluster: &mut Cluster, report: &mut PartReport) -> anyhow::Result<()> {
+async fn drain(cluster: &mut Cluster, report: &mut Report) -> anyhow::Result<()> {
     let view = &cluster.view;
     let held = view
         .hosts
         .iter()
         .map(|host| (view.shards_on(host.host_id).count(), host.host_id));
     let (replicas, host) = held.max().context("there is no host")?;
-    report.figure("Replicas of the drained host", replicas as f64);
+    report.add("Replicas of the drained host", replicas as f64);
     let (began, cpu_before) = (Instant::now(), view.controller_cpu);
     cluster.change_admission(host, "draining").await?;
     let outcome = cluster
@@ -65,13 +65,13 @@ async fn drain(cluster: &mut Cluster, report: &mut PartReport) -> anyhow::Result
     let percent = 100.0 * (view.controller_cpu - cpu_before).div_duration_f64(time);
     report.at_most("Controller, % of a core", percent, CORE_PERCENT_MAX);
     for usage in view.usage.values().filter(|usage| usage.is_controller) {
-        report.figure(
+        report.add(
             "Replicas of the controller's host",
             view.shards_on(usage.host_id).count() as f64,
         );
     }
     let memory = view.usage.values().map(|usage| usage.memory_bytes).max();
-    report.figure("Memory of the largest host, MB", memory.unwrap_or(0) as f64 / 1e6);
+    report.add("Memory of the largest host, MB", memory.unwrap_or(0) as f64 / 1e6);
     // The last poll read the terms before the last move had ended.
     outcome.and(cluster.wait("the terms", |_| true).await)
 }

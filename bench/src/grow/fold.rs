@@ -12,7 +12,7 @@ use super::GrowOptions;
 use super::cluster::Cluster;
 use super::dataset::{Dataset, Operation};
 use super::index::{FOLDING, RETENTION};
-use super::report::PartReport;
+use crate::report::Report;
 
 const UNCACHED: &str = "checkpoint.row_cache_bytes=0";
 const ROUNDS: usize = 3;
@@ -31,7 +31,7 @@ pub(super) async fn measure(
     options: &GrowOptions,
     folded: &mut Cluster,
     dataset: &Dataset,
-    report: &mut PartReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     let (mut whole, twin) = (folded.sibling()?, dataset.twin());
     folded.add_hosts(1, &[UNCACHED, FOLDING[0], "index.bytes_max=1"])?;
@@ -49,8 +49,8 @@ pub(super) async fn measure(
             rates[0] += dataset.rate(folded, operation, ROUND).await? / ROUNDS as f64;
             rates[1] += twin.rate(&whole, operation, ROUND).await? / ROUNDS as f64;
         }
-        report.figure(&format!("{operation:?}s per second, folded"), rates[0]);
-        report.figure(&format!("{operation:?}s per second, whole"), rates[1]);
+        report.add(&format!("{operation:?}s per second, folded"), rates[0]);
+        report.add(&format!("{operation:?}s per second, whole"), rates[1]);
         report.at_most(
             &format!("{operation:?}s: whole / folded"),
             rates[1] / rates[0],
@@ -58,7 +58,7 @@ pub(super) async fn measure(
         );
     }
     for (name, cluster) in [("folded", &*folded), ("whole", &whole)] {
-        report.figure(
+        report.add(
             &format!("Median put alone, {name}, ms"),
             median_put_ms(cluster).await?,
         );

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::GrowOptions;
 use super::cluster::{Cluster, View};
 use super::dataset::Dataset;
-use super::report::PartReport;
+use crate::report::Report;
 use crate::wan::tenant::SPREAD_KEY_BYTES;
 
 /// A pair has 1,000 bytes.
@@ -22,7 +22,7 @@ pub(super) async fn measure(
     options: &GrowOptions,
     cluster: &mut Cluster,
     dataset: &Dataset,
-    report: &mut PartReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     let (shard_bytes, hosts) = (u64::from(options.shard_mib) << 20, usize::from(options.hosts));
     // By default each host would take a quarter of the machine's memory for its cache.
@@ -43,11 +43,11 @@ pub(super) async fn measure(
     cluster
         .wait("splits", |view| is_split(view) && view.is_served(FIRST_HOSTS))
         .await?;
-    report.figure("Shards", cluster.view.shards.len() as f64);
+    report.add("Shards", cluster.view.shards.len() as f64);
     let data_bytes = dataset.bytes_of(FIRST_HOSTS * dataset.key_count());
     cluster.measure_files("Loaded", data_bytes, report).await?;
 
-    let phases = async |cluster: &mut Cluster, report: &mut PartReport| {
+    let phases = async |cluster: &mut Cluster, report: &mut Report| {
         cluster.log(&format!("growing to {hosts} hosts"));
         cluster.add_hosts(hosts - FIRST_HOSTS, &settings)?;
         let grown = rebalance("Growth", hosts, cluster, dataset, report).await;
@@ -69,7 +69,7 @@ pub(super) async fn rebalance(
     hosts: usize,
     cluster: &mut Cluster,
     dataset: &Dataset,
-    report: &mut PartReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     let (began, mut balanced_after) = (Instant::now(), None);
     let mut copies = Copies::new(&cluster.view, dataset);
@@ -102,7 +102,7 @@ pub(super) async fn rebalance(
         copies.copied_bytes(&cluster.view),
         copies.needed_bytes(&cluster.view, dataset),
     );
-    report.figure(&format!("{phase}: MB copied"), copied as f64 / 1e6);
+    report.add(&format!("{phase}: MB copied"), copied as f64 / 1e6);
     report.at_most(
         &format!("{phase}: copied / needed"),
         copied as f64 / needed.max(1) as f64,

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use super::GrowOptions;
 use super::cluster::{Cluster, View};
 use super::dataset::Dataset;
-use super::report::PartReport;
 use crate::peer::within;
+use crate::report::Report;
 
 /// Caches and unsaved rows would count as index.
 const SETTINGS: [&str; 3] = [
@@ -33,19 +33,19 @@ pub(super) async fn measure(
     options: &GrowOptions,
     cluster: &mut Cluster,
     dataset: &Dataset,
-    report: &mut PartReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     // An idle allocator would keep some tens of megabytes of free pages, which would count as index too.
     cluster.environment = vec![("MIMALLOC_PURGE_DELAY".to_owned(), "0".to_owned())];
     cluster.add_hosts(1, &[&SETTINGS[..], &FOLDING].concat())?;
     cluster.init().await?;
     let (empty_bytes, mut loaded) = (memory_bytes(&cluster.view), 0);
-    report.figure("Memory of the empty host, MB", empty_bytes as f64 / 1e6);
+    report.add("Memory of the empty host, MB", empty_bytes as f64 / 1e6);
     for keys in options.keys.iter().map(|keys| *keys as usize) {
         let (phase, began) = (format!("{keys} keys"), Instant::now());
         let per_key = |bytes: u64| bytes.saturating_sub(empty_bytes) as f64 / keys as f64;
         dataset.fill(cluster, loaded..keys, u64::MAX).await?;
-        report.figure(
+        report.add(
             &format!("{phase}: puts per second"),
             (keys - loaded) as f64 / began.elapsed().as_secs_f64(),
         );
@@ -57,7 +57,7 @@ pub(super) async fn measure(
             per_key(bytes),
             KEY_BYTES_MAX,
         );
-        report.figure(&format!("{phase}: shards"), cluster.view.shards.len() as f64);
+        report.add(&format!("{phase}: shards"), cluster.view.shards.len() as f64);
         cluster
             .measure_files(&phase, dataset.bytes_of(keys), report)
             .await?;
@@ -67,7 +67,7 @@ pub(super) async fn measure(
         );
         match keys {
             FOLDED_KEYS_MIN => report.at_most(&name, seconds, RESTART_S_MAX),
-            _ => report.figure(&name, seconds),
+            _ => report.add(&name, seconds),
         }
         let bytes = settled_memory_bytes(cluster).await?;
         report.at_most(

@@ -1,7 +1,7 @@
 //! `bench grow`: whether adding hosts adds capacity, how fast a host is drained, and what a key costs.
 //!
-//! Each part (`growth`, `drain`, `index`, `fold`, `large`, `shard`) takes a `cluster` of its own through its phases. `dataset` writes and checks the
-//! keys, and `report` compares the results with the targets.
+//! Each part (`growth`, `drain`, `index`, `fold`, `large`, `shard`) takes a `cluster` of its own through its
+//! phases. `dataset` writes and checks the keys.
 
 mod cluster;
 mod dataset;
@@ -10,9 +10,7 @@ mod fold;
 mod growth;
 mod index;
 mod large;
-mod report;
 mod run;
 mod shard;
 
-pub use report::GrowReport;
 pub use run::{GrowOptions, grow};

@@ -1,22 +1,20 @@
 //! The options, and the order of the parts.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum, value_parser};
-use serde::Serialize;
 
 use super::cluster::Cluster;
 use super::dataset::Dataset;
-use super::report::{GrowReport, PartReport};
 use super::{drain, fold, growth, index, large, shard};
-use crate::peer::{Godwit, Peer, Route};
+use crate::measurement::MeasurementArgs;
+use crate::report::Report;
 
 const KEYS_MAX: i64 = 500_000_000;
 
 /// What `bench grow` measures.
-#[derive(Clone, Debug, Args, Serialize)]
+#[derive(Clone, Debug, Args)]
 pub struct GrowOptions {
     /// The parts to run, each on a new cluster.
     #[arg(long, value_delimiter = ',', default_value = "growth,drain,index,fold")]
@@ -59,9 +57,8 @@ pub struct GrowOptions {
     seed: u64,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Part {
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Part {
     Growth,
     Drain,
     Index,
@@ -70,42 +67,40 @@ pub(super) enum Part {
     Shard,
 }
 
-/// Runs the parts, and calls `progress` after each. A part that fails leaves its hosts' logs in `directory`.
+/// Runs the parts. One that fails leaves its hosts' logs in the data directory.
 ///
 /// # Errors
-/// When the options or the directory are unusable. For the failure of a part, see [`GrowReport::check`].
+/// When the options or the directory are unusable. Failed parts are in the report.
 pub async fn grow(
     options: &GrowOptions,
-    directory: &Path,
-    settings: &[String],
-    mut progress: impl FnMut(&GrowReport),
-) -> anyhow::Result<GrowReport> {
+    measurement: &MeasurementArgs,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     ensure!(
         options.keys.is_sorted_by(|one, next| one < next),
         "--keys must ascend"
     );
-    std::fs::create_dir_all(directory)?;
-    let mut godwit = Godwit::own(1, Route::Stream)?;
-    godwit.settings = settings.to_vec();
-    let mut report = GrowReport {
-        version: godwit.version()?,
-        options: options.clone(),
-        settings: settings.to_vec(),
-        parts: Vec::new(),
-    };
+    std::fs::create_dir_all(&measurement.data)?;
+    let (godwit, patience) = (
+        measurement.godwit(1)?,
+        Duration::from_secs(options.patience_s.into()),
+    );
     for part in &options.parts {
-        let mut cluster = Cluster::new(&godwit, directory, Duration::from_secs(options.patience_s.into()))?;
-        let measured = measure(*part, options, &mut cluster).await;
-        if let Some(failure) = measured.failure() {
-            eprintln!("{failure}; the logs are in {}", cluster.keep_logs().display());
+        let (mut cluster, failures) = (
+            Cluster::new(&godwit, &measurement.data, patience)?,
+            report.failures.len(),
+        );
+        report.begin_table(format!("{part:?}"));
+        measure(*part, options, &mut cluster, report).await;
+        if report.failures.len() > failures {
+            eprintln!("the logs are in {}", cluster.keep_logs().display());
         }
-        report.parts.push(measured);
-        progress(&report);
+        report.keep();
     }
-    Ok(report)
+    Ok(())
 }
 
-async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster) -> PartReport {
+async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster, report: &mut Report) {
     let (keys, value_bytes) = match part {
         Part::Growth => (options.data_mb * 1_000, growth::VALUE_BYTES),
         Part::Drain => (options.replicas * drain::KEYS_PER_REPLICA, drain::VALUE_BYTES),
@@ -117,23 +112,24 @@ async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster) -> Pa
             options.value_bytes as usize,
         ),
     };
-    let (mut dataset, mut report) = (
-        Dataset::new(keys, value_bytes, options.seed),
-        PartReport::new(part),
-    );
+    let mut dataset = Dataset::new(keys, value_bytes, options.seed);
     if matches!(part, Part::Shard) {
         dataset.load_in_key_order();
     }
     let outcome = match part {
-        Part::Growth => Box::pin(growth::measure(options, cluster, &dataset, &mut report)).await,
-        Part::Drain => Box::pin(drain::measure(options, cluster, &dataset, &mut report)).await,
-        Part::Fold => Box::pin(fold::measure(options, cluster, &dataset, &mut report)).await,
-        Part::Large => Box::pin(large::measure(options, cluster, &dataset, &mut report)).await,
-        Part::Shard => Box::pin(shard::measure(options, cluster, &dataset, &mut report)).await,
-        Part::Index => Box::pin(index::measure(options, cluster, &dataset, &mut report)).await,
+        Part::Growth => Box::pin(growth::measure(options, cluster, &dataset, report)).await,
+        Part::Drain => Box::pin(drain::measure(options, cluster, &dataset, report)).await,
+        Part::Fold => Box::pin(fold::measure(options, cluster, &dataset, report)).await,
+        Part::Large => Box::pin(large::measure(options, cluster, &dataset, report)).await,
+        Part::Shard => Box::pin(shard::measure(options, cluster, &dataset, report)).await,
+        Part::Index => Box::pin(index::measure(options, cluster, &dataset, report)).await,
     };
-    report.error = outcome.err().map(|error| format!("{error:#}"));
-    (report.failed_operations, report.lost_writes) = (dataset.failures(), dataset.lost_writes());
-    report.unplanned_elections = cluster.unplanned_elections().len();
-    report
+    report.note("a phase", outcome);
+    report.add_faults("", "failed operations", dataset.failures());
+    report.add_faults("", "lost writes", dataset.lost_writes());
+    report.add_faults(
+        "",
+        "unplanned elections",
+        cluster.unplanned_elections().len() as u64,
+    );
 }

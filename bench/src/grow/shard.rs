@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep};
 use super::GrowOptions;
 use super::cluster::{Cluster, View};
 use super::dataset::Dataset;
-use super::report::PartReport;
 use crate::process::peak_bytes_of;
+use crate::report::Report;
 use crate::wan::tenant::SPREAD_KEY_BYTES;
 
 /// A pair has 1 KiB.
@@ -48,18 +48,18 @@ pub(super) async fn measure(
     options: &GrowOptions,
     cluster: &mut Cluster,
     dataset: &Dataset,
-    report: &mut PartReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     cluster.add_hosts(HOSTS, &SETTINGS)?;
     cluster.init().await?;
     let began = Instant::now();
     dataset.fill(cluster, 0..dataset.key_count(), u64::MAX).await?;
-    report.figure("Loading: seconds", began.elapsed().as_secs_f64());
+    report.add("Loading: seconds", began.elapsed().as_secs_f64());
     cluster.add_hosts(1, &SETTINGS)?;
     let has_settled = |view: &View| view.hosts.len() > HOSTS && view.is_served(HOSTS);
     cluster.wait("the spare host", has_settled).await?;
 
-    let phases = async |cluster: &mut Cluster, report: &mut PartReport| {
+    let phases = async |cluster: &mut Cluster, report: &mut Report| {
         use Operation::{Backup, Erase, Fold, Kill, Move, Split};
         for operation in [Fold, Move, Backup, Erase, Kill, Split] {
             operation.measure(cluster, dataset, report).await?;
@@ -74,12 +74,12 @@ impl Operation {
         self,
         cluster: &mut Cluster,
         dataset: &Dataset,
-        report: &mut PartReport,
+        report: &mut Report,
     ) -> anyhow::Result<()> {
         cluster.log(&format!("{self:?}"));
         let (began, failed_before) = (Instant::now(), dataset.failures());
         let outcome = self.run(cluster).await;
-        report.figure(&format!("{self:?}: seconds"), began.elapsed().as_secs_f64());
+        report.add(&format!("{self:?}: seconds"), began.elapsed().as_secs_f64());
         sleep(AFTERMATH).await;
         let failed = (dataset.failures() - failed_before) as f64;
         report.at_most(&format!("{self:?}: failed operations"), failed, 0.0);
@@ -92,7 +92,7 @@ impl Operation {
         outcome.with_context(|| format!("{self:?}"))?;
         let peaks = cluster.processes.pids().into_iter().flat_map(peak_bytes_of);
         let peak_mib = peaks.max().unwrap_or(0) >> 20;
-        report.figure(
+        report.add(
             &format!("{self:?}: peak memory of a host so far, MiB"),
             peak_mib as f64,
         );

@@ -14,10 +14,11 @@ use godwit_etcd::{Client, Endpoint};
 use prost::Message;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-use super::Figures;
-use super::setup::{Contender, Dataset, Setup, name_of};
+use super::setup::{Dataset, Setup, name_of};
+use crate::geo::StoreName;
 use crate::load::{self, Pace};
 use crate::peer::etcd::put_request;
+use crate::report::Report;
 use crate::workload::Kind;
 
 /// The writers are stopped long before.
@@ -45,14 +46,18 @@ pub struct CutOverOptions {
 }
 
 /// Fails unless both stores have the same pairs and revision afterwards.
-pub async fn cut_over(setup: &Setup, options: &CutOverOptions) -> anyhow::Result<Figures> {
+pub async fn cut_over(
+    setup: &Setup<'_>,
+    options: &CutOverOptions,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let dataset = Dataset {
         megabytes: options.megabytes,
         value_bytes: options.value_bytes,
     };
-    let etcd = setup.start(Contender::Etcd, 1, 1).await?;
+    let etcd = setup.start(StoreName::Etcd, 1, 1).await?;
     etcd.fill(0, dataset).await?;
-    let godwit = setup.start(Contender::Godwit, 1, options.hosts as usize).await?;
+    let godwit = setup.start(StoreName::Godwit, 1, options.hosts as usize).await?;
     let (from, to) = (etcd.endpoints(0).await?, godwit.endpoints(0).await?);
     let (old, new) = (Client::new(&from[0])?, Client::new(&to[0])?);
 
@@ -74,11 +79,11 @@ pub async fn cut_over(setup: &Setup, options: &CutOverOptions) -> anyhow::Result
         }
         false
     };
-    let (mut figures, began, mut stopped) = (Figures::default(), Instant::now(), None);
+    let (began, mut stopped) = (Instant::now(), None);
     let followed = async {
         if echo_until_following().await {
-            figures.add(
-                Contender::Godwit,
+            report.add_in(
+                StoreName::Godwit,
                 "copy, verify and catch up, s",
                 began.elapsed().as_secs_f64(),
             );
@@ -106,19 +111,19 @@ pub async fn cut_over(setup: &Setup, options: &CutOverOptions) -> anyhow::Result
     ensure!(import.wait().await?.success(), "the import failed");
     let first = put_request("first".into(), "put".into());
     new.call(first.clone()).await?;
-    figures.add(
-        Contender::Godwit,
+    report.add_in(
+        StoreName::Godwit,
         "without writes, s",
         stopped.elapsed().as_secs_f64(),
     );
-    figures.add_load(Contender::Etcd, "puts meanwhile", &written);
+    report.add_load(StoreName::Etcd, "puts meanwhile", &written);
 
     old.call(first).await?;
     ensure!(
         digest(old).await? == digest(new).await?,
         "the keyspace differs from etcd"
     );
-    Ok(figures)
+    Ok(())
 }
 
 async fn digest(store: Client) -> anyhow::Result<u64> {

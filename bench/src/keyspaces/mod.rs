@@ -1,11 +1,9 @@
 //! What a switch from etcd to keyspaces gains and costs: many tenants, and the cut-over.
 
 mod cut_over;
-mod figures;
 mod setup;
 mod tenants;
 
 pub use cut_over::{CutOverOptions, cut_over};
-pub use figures::Figures;
 pub use setup::Setup;
 pub use tenants::{TenantsOptions, tenants};

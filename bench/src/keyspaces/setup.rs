@@ -1,12 +1,12 @@
 //! Starts tenants on either store, and describes their load.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::Context;
-use serde::Serialize;
 use tempfile::TempDir;
 
+use crate::geo::StoreName;
 use crate::load::{self, Load, Measured, Pace};
+use crate::measurement::MeasurementArgs;
 use crate::peer::{Access, Cluster, Etcd, Godwit, Keyspace, Peer, Route, keyspace};
 use crate::process::Usage;
 use crate::workload::{Keys, Kind, Workload};
@@ -14,57 +14,42 @@ use crate::workload::{Keys, Kind, Workload};
 pub(super) const CLIENTS: usize = 64;
 
 /// The programs that are measured, and the place for their data.
-pub struct Setup {
+pub struct Setup<'a> {
     pub(super) godwit: Godwit,
     pub(super) etcd: Etcd,
-    pub(super) directory: PathBuf,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Contender {
-    Godwit,
-    Etcd,
+    measurement: &'a MeasurementArgs,
 }
 
 /// One cluster with a keyspace for each tenant, or an etcd for each.
 pub(super) struct Running {
     pub(super) clusters: Vec<Cluster>,
-    store: Contender,
+    store: StoreName,
     _directory: TempDir,
 }
 
-impl Setup {
-    /// `settings` are for Godwit's hosts.
-    pub fn new(etcd: Option<&Path>, directory: PathBuf, settings: Vec<String>) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
+impl<'a> Setup<'a> {
+    pub(crate) fn new(etcd: Option<&Path>, measurement: &'a MeasurementArgs) -> anyhow::Result<Self> {
         Ok(Self {
-            godwit: Godwit {
-                settings,
-                ..Godwit::own(1, Route::Etcd)?
-            },
+            godwit: measurement.godwit(1)?,
             etcd: Etcd::find(etcd)?,
-            directory,
+            measurement,
         })
     }
 
     pub(super) async fn start(
         &self,
-        store: Contender,
+        store: StoreName,
         tenants: usize,
         hosts: usize,
     ) -> anyhow::Result<Running> {
-        let directory = tempfile::tempdir_in(&self.directory)?;
+        let directory = self.measurement.scratch()?;
         let (names, mut clusters) = (Vec::from_iter((0..tenants).map(name_of)), Vec::new());
         match store {
-            Contender::Godwit => {
+            StoreName::Godwit => {
                 let peer = Keyspace(self.godwit.clone());
-                clusters.push(
-                    peer.start_named(directory.path(), hosts, &names, keyspace::RETENTION_MS)
-                        .await?,
-                );
+                clusters.push(peer.start_named(directory.path(), hosts, &names).await?);
             }
-            Contender::Etcd => {
+            StoreName::Etcd => {
                 for name in names {
                     clusters.push(self.etcd.start(&directory.path().join(name), hosts).await?);
                 }
@@ -81,8 +66,8 @@ impl Setup {
 impl Running {
     pub(super) async fn endpoints(&self, tenant: usize) -> anyhow::Result<Vec<String>> {
         match self.store {
-            Contender::Godwit => keyspace::endpoints_of(&self.clusters[0], &name_of(tenant)).await,
-            Contender::Etcd => Ok(self.clusters[tenant].endpoints.clone()),
+            StoreName::Godwit => keyspace::endpoints_of(&self.clusters[0], &name_of(tenant)).await,
+            StoreName::Etcd => Ok(self.clusters[tenant].endpoints.clone()),
         }
     }
 

@@ -4,9 +4,10 @@
 
 use clap::{Args, value_parser};
 
-use super::Figures;
-use super::setup::{Contender, Dataset, Setup};
+use super::setup::{Dataset, Setup};
+use crate::geo::StoreName;
 use crate::load::Pace;
+use crate::report::Report;
 use crate::workload::Kind;
 
 /// Flags of `bench tenants`.
@@ -36,12 +37,11 @@ pub struct TenantsOptions {
     seconds: u32,
     /// The stores to measure, one after the other.
     #[arg(long, value_delimiter = ',', default_value = "godwit,etcd")]
-    stores: Vec<Contender>,
+    stores: Vec<StoreName>,
 }
 
 /// Measures each store by itself.
-pub async fn tenants(setup: &Setup, options: &TenantsOptions) -> anyhow::Result<Figures> {
-    let mut figures = Figures::default();
+pub async fn tenants(setup: &Setup<'_>, options: &TenantsOptions, report: &mut Report) -> anyhow::Result<()> {
     let dataset = Dataset {
         megabytes: options.megabytes,
         value_bytes: options.value_bytes,
@@ -65,8 +65,8 @@ pub async fn tenants(setup: &Setup, options: &TenantsOptions) -> anyhow::Result<
             endpoints.push(running.endpoints(tenant).await?);
         }
         let (busy, usage) = running.run(steady(&endpoints)).await?;
-        figures.add_load(store, "all busy", &busy);
-        figures.add_usage(store, "all busy", usage, busy.seconds);
+        report.add_load(store, "all busy", &busy);
+        report.add_usage(store, "all busy", usage, busy.seconds);
 
         let flood = Pace::Closed {
             clients: options.flood_clients as usize,
@@ -75,9 +75,9 @@ pub async fn tenants(setup: &Setup, options: &TenantsOptions) -> anyhow::Result<
             running.run(dataset.load(&endpoints[0], Kind::Put, flood, options.seconds)),
             running.run(steady(&endpoints[1..])),
         )?;
-        figures.add_load(store, "the flooded one", &flooded);
-        figures.add_load(store, "the quiet ones beside it", &quiet);
-        figures.add_usage(store, "during the flood", usage, flooded.seconds);
+        report.add_load(store, "the flooded one", &flooded);
+        report.add_load(store, "the quiet ones beside it", &quiet);
+        report.add_usage(store, "during the flood", usage, flooded.seconds);
     }
-    Ok(figures)
+    Ok(())
 }

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{Latencies, Load, Measured, Pace};
+use super::{Latencies, Load, Measured, OpenLoop, Pace};
 use crate::peer::Store;
 use crate::workload::{Draw, Operation, key, random_bytes};
 
@@ -130,8 +130,7 @@ impl Clients {
                 }
             }
             Pace::Open { per_s } => {
-                let began = Instant::now();
-                tasks.spawn(self.open(self.draw(load, 0)?, began, per_s, due(began, per_s)?));
+                tasks.spawn(self.open(self.draw(load, 0)?, OpenLoop::timed_by(due, per_s)?));
             }
         }
         Ok(Running {
@@ -174,33 +173,22 @@ impl Clients {
         }
     }
 
-    fn open(
-        &self,
-        mut draw: Draw,
-        began: Instant,
-        per_s: f64,
-        mut due: mpsc::Receiver<u64>,
-    ) -> impl Future<Output = ()> + Send + use<> {
+    fn open(&self, mut draw: Draw, mut open: OpenLoop) -> impl Future<Output = ()> + Send + use<> {
         let (shared, stores) = (self.shared.clone(), self.stores.clone());
         async move {
-            let mut begun = 0_u64;
-            while let Some(due) = due.recv().await {
-                for number in begun..due {
-                    let Some(operation) = draw.next() else { return };
-                    if shared.under_way.load(Relaxed) >= UNDER_WAY_MAX {
-                        shared.dropped.fetch_add(1, Relaxed);
-                        continue;
-                    }
-                    shared.under_way.fetch_add(1, Relaxed);
-                    let should_begin = began + Duration::from_secs_f64((number + 1) as f64 / per_s);
-                    let client = usize::try_from(number).unwrap_or(0);
-                    let (shared, store) = (shared.clone(), stores[client % stores.len()].clone());
-                    tokio::spawn(async move {
-                        shared.perform(client, &*store, operation, should_begin).await;
-                        shared.under_way.fetch_sub(1, Relaxed);
-                    });
+            while let Some((number, should_begin)) = open.next().await {
+                let Some(operation) = draw.next() else { return };
+                if shared.under_way.load(Relaxed) >= UNDER_WAY_MAX {
+                    shared.dropped.fetch_add(1, Relaxed);
+                    continue;
                 }
-                begun = due;
+                shared.under_way.fetch_add(1, Relaxed);
+                let client = usize::try_from(number).unwrap_or(0);
+                let (shared, store) = (shared.clone(), stores[client % stores.len()].clone());
+                tokio::spawn(async move {
+                    shared.perform(client, &*store, operation, should_begin).await;
+                    shared.under_way.fetch_sub(1, Relaxed);
+                });
             }
         }
     }

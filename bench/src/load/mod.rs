@@ -6,6 +6,7 @@
 
 mod clients;
 mod latency;
+mod open_loop;
 mod rate;
 
 use std::process::Stdio;
@@ -16,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 pub use latency::Latencies;
-pub(crate) use rate::due;
+pub(crate) use open_loop::OpenLoop;
+use rate::due;
 
 use crate::peer::{Access, connect};
 use crate::process::{Usage, usage_of};

@@ -12,13 +12,12 @@ use client::{
     Action, AdminClient, Client, ClientConfig, Compare, KeyRange, ReadMode, Transaction, Watch, WatchOptions,
 };
 use futures_util::stream;
-use godwit_localcluster::{Certificates, HostSpec, LocalCluster};
+use godwit_localcluster::{Certificates, HostSpec, LocalCluster, free_address};
 use rand::Rng;
 use tokio::sync::OnceCell;
 
 use super::watched::{Changes, Watched};
 use super::{Access, Cluster, Peer, Route, Store};
-use crate::process::{Process, free_address};
 use crate::workload::{LEASE_S, Operation};
 
 /// How long a cluster may take to be made.
@@ -42,6 +41,8 @@ pub struct Godwit {
     pub route: Route,
     /// More settings for every host, as `field=value`.
     pub settings: Vec<String>,
+    /// With them, hosts require mutual TLS, and clients act as an ordinary user whose grants are checked.
+    pub certificates: Option<Certificates>,
 }
 
 impl Godwit {
@@ -56,15 +57,12 @@ impl Godwit {
             shards,
             route,
             settings: Vec::new(),
+            certificates: None,
         })
     }
 
-    pub(crate) async fn start_with(
-        &self,
-        folder: &Path,
-        hosts: usize,
-        certificates: Option<&Certificates>,
-    ) -> anyhow::Result<Cluster> {
+    /// The hosts of a cluster, each in a zone of its own.
+    pub(crate) fn specs(&self, folder: &Path, hosts: usize) -> anyhow::Result<Vec<HostSpec>> {
         let settings = [&FIXED_LAYOUT.map(str::to_owned), self.settings.as_slice()].concat();
         let mut specs = Vec::new();
         for number in 1..=hosts {
@@ -78,8 +76,12 @@ impl Godwit {
                 ..HostSpec::default()
             });
         }
-        let cluster = LocalCluster::start_with(&self.program, &specs, certificates)?;
-        let hosts = u32::try_from(hosts)?;
+        Ok(specs)
+    }
+
+    pub(crate) async fn start_hosts(&self, specs: &[HostSpec]) -> anyhow::Result<Cluster> {
+        let cluster = LocalCluster::start_with(&self.program, specs, self.certificates.as_ref())?;
+        let hosts = u32::try_from(specs.len())?;
         let request = InitRequest {
             shards: self.shards,
             split_at: Vec::new(),
@@ -88,9 +90,12 @@ impl Godwit {
         };
         cluster.init(&request).await?;
         cluster.wait_until_served(self.shards as usize).await?;
+        if let Some(certificates) = &self.certificates {
+            certificates.add_worker(cluster.addresses()).await?;
+        }
         Ok(Cluster {
             endpoints: cluster.addresses().to_vec(),
-            hosts: cluster.into_processes().into_iter().map(Process::from).collect(),
+            hosts: cluster.into_processes(),
         })
     }
 
@@ -138,7 +143,7 @@ impl Peer for Godwit {
     }
 
     async fn start(&self, folder: &Path, hosts: usize) -> anyhow::Result<Cluster> {
-        self.start_with(folder, hosts, None).await
+        self.start_hosts(&self.specs(folder, hosts)?).await
     }
 
     async fn leader(&self, cluster: &Cluster) -> anyhow::Result<usize> {
@@ -159,7 +164,7 @@ impl Peer for Godwit {
 
     async fn accesses(&self, cluster: &Cluster, connections: usize) -> anyhow::Result<Vec<Access>> {
         Ok(vec![Access {
-            certs_dir: None,
+            certs_dir: self.certificates.as_ref().map(|it| it.0.0.clone()),
             route: self.route,
             endpoints: cluster.endpoints.clone(),
             connections,

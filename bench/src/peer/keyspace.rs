@@ -11,58 +11,51 @@ use super::godwit::until;
 use super::{Access, Cluster, Godwit, Peer, etcd};
 
 /// As etcd is started with.
-pub(crate) const RETENTION_MS: u64 = 300_000;
+const RETENTION_MS: u64 = 300_000;
 
 /// A Godwit cluster whose hosts all serve the default keyspace.
 #[derive(Clone, Debug)]
 pub struct Keyspace(pub Godwit);
 
 impl Keyspace {
-    pub(crate) async fn start_retaining(
-        &self,
-        folder: &Path,
-        hosts: usize,
-        retention_ms: u64,
-    ) -> anyhow::Result<Cluster> {
-        self.start_named(
-            folder,
-            hosts,
-            &[placement::Keyspace::DEFAULT.to_owned()],
-            retention_ms,
-        )
-        .await
-    }
-
-    /// Every host has a listener for each keyspace.
     pub(crate) async fn start_named(
         &self,
         folder: &Path,
         hosts: usize,
         names: &[String],
-        retention_ms: u64,
     ) -> anyhow::Result<Cluster> {
         let mut godwit = self.0.clone();
-        let listeners = Vec::from_iter(names.iter().map(|name| format!("{name}=127.0.0.1:0")));
-        godwit
-            .settings
-            .push(format!("etcd.listen={}", listeners.join(",")));
+        godwit.settings.push(listening(names));
         let cluster = godwit.start(folder, hosts).await?;
-        let admin = Admin::connect(&cluster.endpoints).await?;
         for name in names {
-            let settings = placement::Keyspace {
-                quota_bytes: etcd::QUOTA_BYTES,
-                retention_ms: Some(retention_ms),
-                ..placement::Keyspace::named(name)
-            };
-            admin.create(&settings).await?;
-            until("all hosts serve the keyspace", || endpoints_of(&cluster, name)).await?;
+            create(&cluster, name, RETENTION_MS).await?;
         }
         Ok(cluster)
     }
 }
 
+/// The setting that gives a host a listener for each keyspace.
+pub(crate) fn listening(names: &[String]) -> String {
+    let listeners = Vec::from_iter(names.iter().map(|name| format!("{name}=127.0.0.1:0")));
+    format!("etcd.listen={}", listeners.join(","))
+}
+
+/// Returns the keyspace's addresses, once all hosts serve it.
+pub(crate) async fn create(cluster: &Cluster, name: &str, retention_ms: u64) -> anyhow::Result<Vec<String>> {
+    let settings = placement::Keyspace {
+        quota_bytes: etcd::QUOTA_BYTES,
+        retention_ms: Some(retention_ms),
+        ..placement::Keyspace::named(name)
+    };
+    Admin::connect(&cluster.endpoints)
+        .await?
+        .create(&settings)
+        .await?;
+    until("all hosts serve the keyspace", || endpoints_of(cluster, name)).await
+}
+
 /// The etcd addresses, in the order of the cluster's hosts.
-pub(crate) async fn endpoints(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+async fn endpoints(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     endpoints_of(cluster, placement::Keyspace::DEFAULT).await
 }
 
@@ -99,7 +92,8 @@ impl Peer for Keyspace {
     }
 
     async fn start(&self, folder: &Path, hosts: usize) -> anyhow::Result<Cluster> {
-        self.start_retaining(folder, hosts, RETENTION_MS).await
+        self.start_named(folder, hosts, &[placement::Keyspace::DEFAULT.to_owned()])
+            .await
     }
 
     async fn leader(&self, cluster: &Cluster) -> anyhow::Result<usize> {

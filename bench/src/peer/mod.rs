@@ -6,7 +6,6 @@
 pub(crate) mod etcd;
 mod godwit;
 pub(crate) mod keyspace;
-mod unary;
 mod watched;
 
 use std::path::Path;
@@ -14,6 +13,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::ValueEnum;
+use godwit_localcluster::Process;
 use serde::{Deserialize, Serialize};
 
 pub use etcd::Etcd;
@@ -21,7 +21,7 @@ pub use godwit::Godwit;
 pub(crate) use godwit::{until, within};
 pub use keyspace::Keyspace;
 
-use crate::process::{Process, Usage};
+use crate::process::{Usage, usage_of};
 use crate::workload::Operation;
 
 /// How a client's operations travel.
@@ -30,8 +30,6 @@ use crate::workload::Operation;
 pub enum Route {
     /// By godwit's SDK: streams, with batches of what many callers ask for.
     Stream,
-    /// By godwit's unary calls, one an operation.
-    Unary,
     /// By etcd's API: unary calls.
     Etcd,
 }
@@ -78,7 +76,7 @@ impl Cluster {
     pub fn usage(&self) -> anyhow::Result<Usage> {
         let mut sum = Usage::default();
         for host in &self.hosts {
-            sum = sum + host.usage()?;
+            sum = sum + usage_of(host.id())?;
         }
         Ok(sum)
     }
@@ -126,7 +124,6 @@ pub async fn connect(access: &Access) -> anyhow::Result<Vec<Arc<dyn Store>>> {
         let endpoint = &access.endpoints[number % access.endpoints.len()];
         stores.push(match access.route {
             Route::Stream => Arc::new(godwit::Stream::connect(access).await?),
-            Route::Unary => Arc::new(unary::Unary::connect(&access.endpoints, endpoint).await?),
             Route::Etcd => Arc::new(etcd::Connection::open(endpoint)?),
         });
     }

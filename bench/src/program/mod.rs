@@ -1,30 +1,28 @@
 //! The `bench` program; and, as `bench godwit ...`, the very `godwit` that it measures.
 
 mod cli;
-mod output;
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::compare::{Options, Report, compare, compare_builds, render_page};
+use crate::compare::{self, Matrix, compare, compare_builds, compare_secure, render_page};
 use crate::failover::{Trials, failover};
 use crate::geo::{GeoOptions, geo, geo_without_model, users};
-use crate::grow::{GrowOptions, GrowReport, grow};
-use crate::keyspaces::{self, Figures, Setup};
-use crate::peer::{Etcd, Godwit, Peer, Route};
-use crate::scale::{ScaleOptions, scale};
-use crate::soak::{SoakReport, soak};
-use crate::transactions::{TransactionOptions, transactions};
+use crate::grow::grow;
+use crate::keyspaces::{Setup, cut_over, tenants};
+use crate::measurement::MeasurementArgs;
+use crate::output::{self, write_json};
+use crate::peer::{Etcd, Peer};
+use crate::report::Report;
+use crate::scale::scale;
+use crate::soak::soak;
+use crate::transactions::transactions;
 use crate::wan::{WanReport, wan};
-use crate::watch::{WatchLoad, watch};
+use crate::watch::watch;
 use godwit_demo::demo::{Source, Workload};
 
-use cli::{Cli, Command, CompareArgs, FailoverArgs, GeoArgs, Measurement, ScaleArgs, WatchArgs};
-use output::write_json;
-
-/// Where one dimension of a scale varies, the other has this.
-const BASE_KEYS: u64 = 100_000;
-const BASE_SHARDS: u32 = 16;
+use cli::{Cli, Command, CompareArgs, FailoverArgs, GeoArgs, Measurement};
 
 /// Runs the subcommand that the process's arguments name.
 pub fn main() -> ExitCode {
@@ -32,7 +30,7 @@ pub fn main() -> ExitCode {
     if arguments.peek().is_some_and(|first| first == "godwit") {
         return server::program::main(arguments);
     }
-    let command = server::cli::parse_with_units::<Cli>(std::env::args_os()).command;
+    let Cli { command, measurement } = server::cli::parse_with_units(std::env::args_os());
     if matches!(command, Command::Measure(Measurement::Wan(_)))
         && let Err(e) = godwit_testnet::namespace::isolate_process()
     {
@@ -46,7 +44,7 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(run(command)) {
+    match runtime.block_on(run(command, &measurement)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             eprintln!("bench: {e:#}");
@@ -55,9 +53,9 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(command: Command) -> anyhow::Result<()> {
+async fn run(command: Command, args: &MeasurementArgs) -> anyhow::Result<()> {
     match command {
-        Command::Measure(measurement) => unless_told_to_end(measure(measurement)).await,
+        Command::Measure(measurement) => unless_told_to_end(measure(measurement, args)).await,
         Command::Load => crate::load::serve().await,
         Command::Godwit { .. } => anyhow::bail!("`godwit` must be the first argument"),
     }
@@ -73,135 +71,68 @@ async fn unless_told_to_end(measured: impl Future<Output = anyhow::Result<()>>) 
     }
 }
 
-async fn measure(measurement: Measurement) -> anyhow::Result<()> {
-    match measurement {
-        Measurement::Compare(args) => compared(&args).await,
-        Measurement::Secure { options, measurement } => {
-            let rows =
-                crate::compare::compare_secure(&options, measurement.data, measurement.settings, |row| {
-                    println!("{row}")
-                })
-                .await?;
-            write_json(measurement.json.as_deref(), &rows)
+async fn measure(command: Measurement, measurement: &MeasurementArgs) -> anyhow::Result<()> {
+    let json = measurement.json.as_deref();
+    json.map_or(Ok(()), output::check)?;
+    let report = &mut Report::new(measurement.json.clone());
+    let arguments = Vec::from_iter(
+        std::env::args_os()
+            .skip(1)
+            .map(|it| it.to_string_lossy().into_owned()),
+    );
+    report.add_condition(format!(
+        "{}: bench {}",
+        measurement.godwit(1)?.version()?,
+        arguments.join(" ")
+    ));
+    let outcome = match command {
+        Measurement::Compare(args) => return Box::pin(compared(&args, measurement)).await,
+        Measurement::Secure(args) => return Box::pin(compared_secure(args.matrix(), measurement)).await,
+        Measurement::Wan(args) => return Box::pin(run_wan(args, measurement)).await,
+        Measurement::Geo(args) => Box::pin(compare_across_regions(args, measurement, report)).await,
+        Measurement::Failover(args) => failed_over(&args, measurement, report).await,
+        Measurement::Scale(options) => scale(&options, measurement, report).await,
+        Measurement::Grow(options) => Box::pin(grow(&options, measurement, report)).await,
+        Measurement::Watch(options) => watch(&options, measurement, report).await,
+        Measurement::Transactions(options) => Box::pin(transactions(&options, measurement, report)).await,
+        Measurement::Soak(options) => Box::pin(soak(&options, measurement, report)).await,
+        Measurement::Tenants(args) => {
+            let setup = Setup::new(args.etcd.as_deref(), measurement)?;
+            Box::pin(tenants(&setup, &args.options, report)).await
         }
-        Measurement::Geo(args) => Box::pin(compare_across_regions(args)).await,
-        Measurement::Wan(args) => Box::pin(run_wan(args)).await,
-        Measurement::Failover(args) => failed_over(&args).await,
-        Measurement::Scale(args) => scaled(&args).await,
-        Measurement::Grow { options, measurement } => Box::pin(run_grow(options, measurement)).await,
-        Measurement::Watch(args) => watched(&args).await,
-        Measurement::Transactions(args) => measure_transactions(args).await,
-        Measurement::Soak(args) => Box::pin(run_soak(args)).await,
-        Measurement::Tenants(args) => beside_etcd(args, keyspaces::tenants).await,
-        Measurement::CutOver(args) => beside_etcd(args, keyspaces::cut_over).await,
-    }
-}
-
-async fn beside_etcd<O: clap::Args>(
-    args: cli::BesideEtcd<O>,
-    measure: impl AsyncFn(&Setup, &O) -> anyhow::Result<Figures>,
-) -> anyhow::Result<()> {
-    let cli::MeasurementArgs { json, data, settings } = args.measurement;
-    json.as_deref().map(output::check).transpose()?;
-    let setup = Setup::new(args.etcd.as_deref(), data, settings)?;
-    let figures = Box::pin(measure(&setup, &args.options)).await?;
-    println!("{figures}");
-    write_json(json.as_deref(), &figures)
-}
-
-async fn run_wan(args: cli::WanArgs) -> anyhow::Result<()> {
-    let cli::MeasurementArgs { json, data, settings } = &args.measurement;
-    json.iter()
-        .chain([&args.svg])
-        .try_for_each(|file| output::check(file))?;
-    let progress = |report: &WanReport| {
-        if let Err(e) = output::keep_json(json.as_deref(), report) {
-            eprintln!("bench: {e:#}");
+        Measurement::CutOver(args) => {
+            let setup = Setup::new(args.etcd.as_deref(), measurement)?;
+            Box::pin(cut_over(&setup, &args.options, report)).await
         }
     };
-    let report = wan(&args.options, data, settings, progress).await?;
+    report.note("the run", outcome);
+    print!("{report}");
+    write_json(json, report)?;
+    report.check()
+}
+
+async fn run_wan(args: cli::WanArgs, measurement: &MeasurementArgs) -> anyhow::Result<()> {
+    let json = measurement.json.as_deref();
+    output::check(&args.svg)?;
+    let progress = |report: &WanReport| output::try_keep_json(json, report);
+    let report = wan(&args.options, &measurement.data, &measurement.settings, progress).await?;
     print!("\n{report}");
-    write_json(json.as_deref(), &report)?;
+    write_json(json, &report)?;
     output::write(&args.svg, &report.plot())?;
     println!("Latency over time: {}", args.svg.display());
     report.check()
 }
 
-async fn run_grow(options: GrowOptions, measurement: cli::MeasurementArgs) -> anyhow::Result<()> {
-    let json = measurement.json.as_deref();
-    json.map(output::check).transpose()?;
-    let progress = |report: &GrowReport| {
-        if let Err(e) = output::keep_json(json, report) {
-            eprintln!("bench: {e:#}");
-        }
-    };
-    let report = grow(&options, &measurement.data, &measurement.settings, progress).await?;
-    print!("\n{report}");
-    write_json(json, &report)?;
-    report.check()
-}
-
-async fn run_soak(args: cli::SoakArgs) -> anyhow::Result<()> {
-    let (json, svg) = (args.measurement.json.as_deref(), args.svg.as_deref());
-    json.into_iter().chain(svg).try_for_each(output::check)?;
-    let progress = |report: &SoakReport| {
-        if let Some(interval) = report.intervals.last() {
-            eprintln!("{interval}");
-        }
-        if let Err(e) = output::keep_json(json, report) {
-            eprintln!("bench: {e:#}");
-        }
-    };
-    let report = soak(
-        &args.options,
-        &args.measurement.data,
-        &args.measurement.settings,
-        progress,
-    )
-    .await?;
-    print!("{report}");
-    write_json(json, &report)?;
-    if let Some(file) = svg {
-        output::write(file, &report.plot())?;
-    }
-    anyhow::ensure!(report.wrong_reads == 0, "reads returned wrong data");
-    Ok(())
-}
-
-async fn measure_transactions(args: cli::TransactionsArgs) -> anyhow::Result<()> {
-    let options = TransactionOptions {
-        folder: args.measurement.data,
-        settings: args.measurement.settings,
-        rounds: args.rounds,
-        turn: Duration::from_millis(args.turn_ms.into()),
-        baseline: args.baseline,
-    };
-    let figures = Box::pin(transactions(&options)).await?;
-    print!("{figures}");
-    write_json(args.measurement.json.as_deref(), &figures)
-}
-
-async fn compared(args: &CompareArgs) -> anyhow::Result<()> {
-    let options = Options {
-        matrix: args.matrix(),
+async fn compared(args: &CompareArgs, measurement: &MeasurementArgs) -> anyhow::Result<()> {
+    let options = compare::Options {
         etcd: args.etcd.clone(),
-        folder: args.measurement.data.clone(),
         seed: args.seed,
-        settings: args.measurement.settings.clone(),
+        ..compare_options(args.matrix(), measurement)
     };
-    let (json, html) = (args.measurement.json.as_deref(), args.html.as_deref());
-    for file in json.into_iter().chain(html) {
-        output::check(file)?;
-    }
-    let mut report = Report::default();
-    let progress = |report: &Report| {
-        if let Some(row) = report.rows.last() {
-            eprintln!("{row}");
-        }
-        if let Err(e) = output::keep_json(json, report) {
-            eprintln!("bench: {e:#}");
-        }
-    };
+    let (json, html) = (measurement.json.as_deref(), args.html.as_deref());
+    html.map_or(Ok(()), output::check)?;
+    let mut report = compare::Report::default();
+    let progress = |report: &compare::Report| show_last_row(report, json);
     let compared = match &args.baseline {
         Some(baseline) => compare_builds(&options, baseline, &mut report, progress).await,
         None => compare(&options, &mut report, progress).await,
@@ -218,57 +149,59 @@ async fn compared(args: &CompareArgs) -> anyhow::Result<()> {
     compared
 }
 
-async fn failed_over(args: &FailoverArgs) -> anyhow::Result<()> {
+async fn compared_secure(matrix: Matrix, measurement: &MeasurementArgs) -> anyhow::Result<()> {
+    let (options, json) = (compare_options(matrix, measurement), measurement.json.as_deref());
+    let mut report = compare::Report::default();
+    let compared = compare_secure(&options, &mut report, |report| show_last_row(report, json)).await;
+    print!("{report}");
+    write_json(json, &report).and(compared)
+}
+
+fn compare_options(matrix: Matrix, measurement: &MeasurementArgs) -> compare::Options {
+    compare::Options {
+        matrix,
+        etcd: None,
+        folder: measurement.data.clone(),
+        seed: 1,
+        settings: measurement.settings.clone(),
+    }
+}
+
+fn show_last_row(report: &compare::Report, json: Option<&Path>) {
+    if let Some(row) = report.rows.last() {
+        eprintln!("{row}");
+    }
+    output::try_keep_json(json, report);
+}
+
+async fn failed_over(
+    args: &FailoverArgs,
+    measurement: &MeasurementArgs,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let cli::PeerName::Etcd = args.peer;
-    let mut own = Godwit::own(args.shards, Route::Stream)?;
-    own.settings = args.measurement.settings.clone();
-    let peers: [Box<dyn Peer>; 2] = [Box::new(own), Box::new(Etcd::find(args.etcd.as_deref())?)];
-    let mut all = Vec::new();
+    let peers: [&dyn Peer; 2] = [
+        &measurement.godwit(args.shards)?,
+        &Etcd::find(args.etcd.as_deref())?,
+    ];
     for loss in &args.loss {
-        for peer in &peers {
-            let told = |outage| eprintln!("{} {loss:?}: {outage:?}", peer.name());
+        for peer in peers {
             let trials = Trials {
                 loss: *loss,
                 count: args.trials,
                 idle: Duration::from_secs(args.idle_s),
             };
-            let outages = failover(&**peer, &args.measurement.data, trials, told).await?;
-            println!(
-                "{} {loss:?}: p50 {:.0} ms, p90 {:.0} ms, longest {:.0} ms",
-                outages.store, outages.p50_ms, outages.p90_ms, outages.max_ms
-            );
-            all.push(outages);
+            failover(peer, trials, measurement, report).await?;
         }
     }
-    write_json(args.measurement.json.as_deref(), &all)
+    Ok(())
 }
 
-async fn scaled(args: &ScaleArgs) -> anyhow::Result<()> {
-    let options = ScaleOptions {
-        shards: args.shards.clone(),
-        keys: args.keys.clone(),
-        base_keys: BASE_KEYS,
-        base_shards: BASE_SHARDS,
-        hosts: args.hosts.into(),
-        seconds: args.seconds,
-        folder: args.measurement.data.clone(),
-        settings: args.measurement.settings.clone(),
-        seed: args.seed,
-    };
-    let report = scale(&options, |point| {
-        eprintln!(
-            "{} shards, {} keys: {:.0} puts/s",
-            point.shards, point.keys, point.put.ops_s
-        );
-    })
-    .await?;
-    print!("{report}");
-    write_json(args.measurement.json.as_deref(), &report)
-}
-
-async fn compare_across_regions(args: GeoArgs) -> anyhow::Result<()> {
-    let json = args.measurement.json.as_deref();
-    json.map_or(Ok(()), output::check)?;
+async fn compare_across_regions(
+    args: GeoArgs,
+    measurement: &MeasurementArgs,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let source = args.trace.as_deref().map(Source::in_directory).transpose()?;
     let options = GeoOptions {
         workload: Workload {
@@ -279,38 +212,36 @@ async fn compare_across_regions(args: GeoArgs) -> anyhow::Result<()> {
         },
         goals: args.survive,
         etcd: args.etcd,
-        directory: args.measurement.data,
-        settings: args.measurement.settings,
+        directory: measurement.data.clone(),
+        settings: measurement.settings.clone(),
     };
     if let Some(count) = args.users {
-        let report = match (args.trace, args.accesses_per_row) {
-            (Some(_), Some(accesses)) => Box::pin(users::replay_sessions(&options, accesses)).await?,
-            (Some(_), None) => Box::pin(users::replay(&options)).await?,
-            (None, _) => Box::pin(users::synthetic(&options, count as usize, args.rate, &args.parts)).await?,
+        return match (args.trace, args.accesses_per_row) {
+            (Some(_), Some(accesses)) => Box::pin(users::replay_sessions(&options, accesses, report)).await,
+            (Some(_), None) => Box::pin(users::replay(&options, report)).await,
+            (None, _) => {
+                Box::pin(users::synthetic(
+                    &options,
+                    count as usize,
+                    args.rate,
+                    &args.parts,
+                    report,
+                ))
+                .await
+            }
         };
-        print!("{report}");
-        write_json(json, &report)?;
-        return report.check();
     }
     let reads = args.reads.unwrap_or(server::cli::ReadsArg::Index);
-    let report = match args.no_model {
-        true => Box::pin(geo_without_model(&options, reads, args.writes.unwrap_or(0))).await?,
-        false => geo(&options).await?,
-    };
-    print!("\n{report}");
-    write_json(json, &report)?;
-    report.check()
-}
-
-async fn watched(args: &WatchArgs) -> anyhow::Result<()> {
-    let options = WatchLoad {
-        watches: args.watches,
-        per_s: args.per_s,
-        seconds: args.seconds,
-        folder: args.measurement.data.clone(),
-        settings: args.measurement.settings.clone(),
-    };
-    let report = watch(&options).await?;
-    print!("{report}");
-    write_json(args.measurement.json.as_deref(), &report)
+    match args.no_model {
+        true => {
+            Box::pin(geo_without_model(
+                &options,
+                reads,
+                args.writes.unwrap_or(0),
+                report,
+            ))
+            .await
+        }
+        false => geo(&options, report).await,
+    }
 }

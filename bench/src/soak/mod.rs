@@ -1,13 +1,13 @@
 //! A long mixed load on three hosts: does throughput hold, and do memory and disk level off?
 //!
-//! `run` starts the cluster and samples it. Each `worker` writes its own keys through a `target` and checks what it
-//! reads. `crate::elections` moves homes and counts the other changes of leader, and `report` judges the result.
+//! `run` starts the cluster, and `pace` its clients. Each `worker` writes its own keys through a `target` and checks
+//! what it reads. `crate::elections` moves homes and counts the other changes of leader. `samples` watches the
+//! hosts, and judges the result.
 
-mod report;
+mod pace;
 mod run;
+mod samples;
 mod target;
 mod worker;
 
-pub use crate::verdict::Verdict;
-pub use report::{Interval, SoakReport};
 pub use run::{SoakOptions, soak};

@@ -1,24 +1,25 @@
 //! The phases of a soak: start, load the keys, run and sample, read everything back.
 
-use std::path::Path;
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
 use client::{AdminClient, ClientConfig};
 use futures_util::future::try_join_all;
 use godwit_node::config::HostConfig;
-use serde::Serialize;
+use placement::Keyspace;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::report::MEMORY_BYTES_MAX;
+use super::pace::{self, SharedTally};
+use super::samples::{self, MEMORY_BYTES_MAX, Sampler};
 use super::target::{LEASE_TTL, Target};
-use super::worker::{Model, SharedTally, WORKERS, Worker};
-use super::{Interval, SoakReport};
+use super::worker::{WORKERS, Worker};
 use crate::elections::{Elections, move_home};
-use crate::peer::{Cluster, Godwit, Keyspace, Peer, Route, keyspace};
-use crate::workload::random_bytes;
+use crate::measurement::MeasurementArgs;
+use crate::output;
+use crate::peer::{Peer, Route, keyspace};
+use crate::report::Report;
 
 const HOSTS: usize = 3;
 const SHARDS: u32 = 4;
@@ -29,7 +30,7 @@ const INTERVAL_S: u32 = 10;
 const INTERVALS_PER_MOVE: usize = 3;
 
 /// What to run.
-#[derive(Clone, Debug, Default, Args, Serialize)]
+#[derive(Clone, Debug, Args)]
 pub struct SoakOptions {
     /// The length of the run. It should be eight times the retention period, or more.
     #[arg(long, value_name = "SECONDS", default_value_t = 2_400)]
@@ -47,54 +48,89 @@ pub struct SoakOptions {
     /// The seed of the operations.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
+    /// Writes a plot of the run.
+    #[arg(long, value_name = "FILE")]
+    pub svg: Option<PathBuf>,
 }
 
-/// Runs a soak in a temporary directory below `folder`, and calls `progress` after each interval.
+impl SoakOptions {
+    pub(super) fn seed_of(&self, worker: u32) -> u64 {
+        self.seed.rotate_left(32) ^ u64::from(worker)
+    }
+}
+
+/// Runs a soak.
 ///
 /// # Errors
 /// When the cluster does not start, a host ends, or the keys cannot be loaded or read back.
 pub async fn soak(
     options: &SoakOptions,
-    folder: &Path,
-    settings: &[String],
-    progress: impl Fn(&SoakReport),
-) -> anyhow::Result<SoakReport> {
-    std::fs::create_dir_all(folder)?;
-    let folder = tempfile::tempdir_in(folder)?;
-    let peer = Keyspace(Godwit {
-        settings: [&base_settings(options)[..], settings].concat(),
-        ..Godwit::own(SHARDS, Route::Stream)?
-    });
-    let mut report = SoakReport {
-        version: peer.version()?,
-        options: options.clone(),
-        settings: settings.to_vec(),
-        ..SoakReport::default()
+    measurement: &MeasurementArgs,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    options.svg.as_deref().map_or(Ok(()), output::check)?;
+    let (folder, mut godwit) = (measurement.scratch()?, measurement.godwit(SHARDS)?);
+    godwit.settings.splice(..0, base_settings(options));
+    let cluster = godwit.start(folder.path(), HOSTS).await?;
+    let (admin, tally) = (
+        AdminClient::new(ClientConfig::new(&cluster.endpoints))?,
+        SharedTally::default(),
+    );
+    let keyspace = keyspace::create(&cluster, Keyspace::DEFAULT, options.retention_ms).await?;
+    let targets = [
+        Target::connect(Route::Stream, cluster.endpoints.clone()).await?,
+        Target::connect(Route::Etcd, keyspace).await?,
+    ];
+    let load = |number| {
+        Worker::load(
+            number,
+            targets[usize::from(number >= NATIVE_WORKERS)].clone(),
+            options,
+        )
     };
-    let cluster = peer
-        .start_retaining(folder.path(), HOSTS, options.retention_ms)
-        .await?;
-    let native = Target::connect(Route::Stream, cluster.endpoints.clone()).await?;
-    let keyspace = Target::connect(Route::Etcd, keyspace::endpoints(&cluster).await?).await?;
-    let bytes = random_bytes(options.seed);
-    let workers = (0..WORKERS).map(|number| {
-        let target = if number < NATIVE_WORKERS {
-            &native
-        } else {
-            &keyspace
-        };
-        Worker::load(number, target.clone(), options, bytes.clone())
-    });
-    let models = measure(&cluster, try_join_all(workers).await?, &mut report, progress).await?;
-    read_back([native, keyspace], models, &mut report).await?;
-    report.judge();
-    Ok(report)
+    let workers = try_join_all((0..WORKERS).map(load)).await?;
+    let mut sampler = Sampler {
+        cluster: &cluster,
+        admin: &admin,
+        tally: &tally,
+        elections: Elections::begin(&admin, &cluster.endpoints).await?,
+        at_s: 0.0,
+        cpu_s: cluster.usage()?.cpu_s,
+    };
+
+    let (began, duration) = (Instant::now(), Duration::from_secs(options.duration_s.into()));
+    let pace = options
+        .rate
+        .map_or(Duration::ZERO, |rate| Duration::from_secs(WORKERS.into()) / rate);
+    let workers = JoinSet::from_iter(
+        workers
+            .into_iter()
+            .map(|it| pace::run(it, began + duration, pace, tally.clone())),
+    );
+    move_and_sample(began, options.duration_s, &mut sampler, report).await?;
+    // The last interval includes the operations that are still in flight at the end.
+    let workers = workers.join_all().await;
+    sampler.sample(began, report).await?;
+    samples::judge(report);
+    if let Some(file) = &options.svg {
+        output::write(file, &samples::plot(report))?;
+    }
+
+    sleep(LEASE_TTL * 3).await;
+    // The two targets have no key in common.
+    let mut stored = targets[0].read_all().await?;
+    stored.append(&mut targets[1].read_all().await?);
+    report.add("Keys read back", stored.len() as f64);
+    let wrong: u64 = workers.iter().map(|worker| worker.check_all(&mut stored)).sum();
+    report.add_faults("", "wrong reads of keys", wrong + stored.len() as u64);
+    Ok(())
 }
 
-/// Also restores the automatic splits that [`Godwit`] turns off.
-fn base_settings(options: &SoakOptions) -> [String; 5] {
+/// Also restores the automatic splits that [`crate::peer::Godwit`] turns off.
+fn base_settings(options: &SoakOptions) -> [String; 6] {
     let shards = HostConfig::default().shards;
     [
+        keyspace::listening(&[Keyspace::DEFAULT.to_owned()]),
         format!("limits.memory_bytes_max={MEMORY_BYTES_MAX}"),
         format!("limits.retention_ms={}", options.retention_ms),
         format!("shards.accesses_max_per_s={}", shards.accesses_max_per_s),
@@ -103,35 +139,24 @@ fn base_settings(options: &SoakOptions) -> [String; 5] {
     ]
 }
 
-async fn measure(
-    cluster: &Cluster,
-    workers: Vec<Worker>,
-    report: &mut SoakReport,
-    progress: impl Fn(&SoakReport),
-) -> anyhow::Result<Vec<Model>> {
-    let SoakOptions { duration_s, rate, .. } = report.options;
-    let duration = Duration::from_secs(duration_s.into());
+/// Returns at the end of the run, before its last sample.
+async fn move_and_sample(
+    began: Instant,
+    duration_s: u32,
+    sampler: &mut Sampler<'_>,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let (admin, tally, duration) = (
+        sampler.admin,
+        sampler.tally,
+        Duration::from_secs(duration_s.into()),
+    );
     let intervals = duration_s.div_ceil(INTERVAL_S).next_multiple_of(4);
-    let pace = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(WORKERS.into()) / rate);
-    let admin = AdminClient::new(ClientConfig::new(&cluster.endpoints))?;
-    let (tally, mut running) = (SharedTally::default(), JoinSet::new());
-    let mut sampler = Sampler {
-        cluster,
-        admin: &admin,
-        tally: &tally,
-        elections: Elections::begin(&admin, &cluster.endpoints).await?,
-        at_s: 0.0,
-        cpu_s: cluster.usage()?.cpu_s,
-    };
-    let began = Instant::now();
-    for worker in workers {
-        running.spawn(worker.run(began + duration, pace, tally.clone()));
-    }
     let end_of = |interval: u32| sleep_until(began + duration * interval / intervals);
     let moving = async {
         for (round, interval) in (1..intervals).step_by(INTERVALS_PER_MOVE).enumerate() {
             end_of(interval).await;
-            if let Err(error) = move_home(&admin, round).await {
+            if let Err(error) = move_home(admin, round).await {
                 tally.record_failure(&error.context("move"));
             }
         }
@@ -140,78 +165,11 @@ async fn measure(
     let sampling = async {
         for interval in 1..intervals {
             end_of(interval).await;
-            report.intervals.push(sampler.sample(began).await?);
-            progress(report);
+            sampler.sample(began, report).await?;
         }
         anyhow::Ok(())
     };
     tokio::try_join!(moving, sampling)?;
-    // The last interval includes the operations that are still in flight at the end.
     end_of(intervals).await;
-    let models = running.join_all().await;
-    report.intervals.push(sampler.sample(began).await?);
-    progress(report);
-    Ok(models)
-}
-
-async fn read_back(
-    targets: [Arc<Target>; 2],
-    models: Vec<Model>,
-    report: &mut SoakReport,
-) -> anyhow::Result<()> {
-    sleep(LEASE_TTL * 3).await;
-    // The two targets have no key in common.
-    let mut stored = targets[0].read_all().await?;
-    stored.append(&mut targets[1].read_all().await?);
-    for mut model in models {
-        report.keys_read_back += model.check_all(&mut stored);
-        report.wrong_reads += model.wrong_reads;
-    }
-    report.wrong_reads += stored.len() as u64;
     Ok(())
-}
-
-struct Sampler<'a> {
-    cluster: &'a Cluster,
-    admin: &'a AdminClient,
-    tally: &'a SharedTally,
-    elections: Elections,
-    /// The time of the last sample, and the hosts' CPU time then.
-    at_s: f64,
-    cpu_s: f64,
-}
-
-impl Sampler<'_> {
-    async fn sample(&mut self, began: Instant) -> anyhow::Result<Interval> {
-        let (tally, at_s, cpu_s) = (
-            self.tally.take(),
-            began.elapsed().as_secs_f64(),
-            self.cluster.usage()?.cpu_s,
-        );
-        let (mut resident_bytes, mut disk_bytes) = (0, 0);
-        for (host, endpoint) in self.cluster.hosts.iter().zip(&self.cluster.endpoints) {
-            resident_bytes = host.usage()?.resident_bytes.max(resident_bytes);
-            disk_bytes = self.admin.usage_of(endpoint).await?.used_bytes.max(disk_bytes);
-        }
-        // This fails during an election of the controller, which the next sample then counts.
-        if let Err(error) = self.elections.observe(self.admin, &self.cluster.endpoints).await {
-            self.tally.record_failure(&error.context("reading terms"));
-        }
-        let operations = tally.latencies.count() as f64;
-        let interval = Interval {
-            at_s,
-            ops_s: operations / (at_s - self.at_s),
-            p99_ms: tally.latencies.quantile_us(0.99) / 1e3,
-            max_ms: tally.latencies.quantile_us(1.0) / 1e3,
-            cpu_us_per_op: (cpu_s - self.cpu_s) * 1e6 / operations,
-            resident_bytes,
-            disk_bytes,
-            failures: tally.failures,
-            first_failure: tally.first_failure,
-            home_moves: self.elections.planned(),
-            unplanned_elections: self.elections.unplanned().len() as u64,
-        };
-        (self.at_s, self.cpu_s) = (at_s, cpu_s);
-        Ok(interval)
-    }
 }

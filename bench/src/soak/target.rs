@@ -10,6 +10,7 @@ use godwit_etcd::pb::request_op::Request;
 use godwit_etcd::{Endpoint, pb};
 
 use crate::peer::{Access, Route, Store, connect};
+use crate::wan::connection::Connection;
 
 /// Leases are never renewed.
 pub(super) const LEASE_TTL: Duration = Duration::from_secs(5);
@@ -18,22 +19,15 @@ const PAGE_PAIRS: i64 = 1_000;
 pub(super) struct Target {
     /// For puts, watches and lists, which are those of the other benchmarks.
     pub(super) store: Arc<dyn Store>,
-    api: Api,
-}
-
-enum Api {
-    Native(Client),
-    Keyspace(Box<godwit_etcd::Client>),
+    pub(super) connection: Connection,
 }
 
 impl Target {
     /// A keyspace is reached through the first endpoint, which forwards while its home is elsewhere.
     pub(super) async fn connect(route: Route, endpoints: Vec<String>) -> anyhow::Result<Arc<Self>> {
-        let api = match route {
-            Route::Etcd => Api::Keyspace(Box::new(godwit_etcd::Client::new(&endpoints[0])?)),
-            Route::Stream | Route::Unary => {
-                Api::Native(Client::connect(ClientConfig::new(&endpoints)).await?)
-            }
+        let connection = match route {
+            Route::Etcd => Connection::Etcd(godwit_etcd::Client::new(&endpoints[0])?),
+            Route::Stream => Connection::Godwit(Client::connect(ClientConfig::new(&endpoints)).await?),
         };
         let access = Access {
             route,
@@ -42,28 +36,15 @@ impl Target {
             certs_dir: None,
         };
         let store = connect(&access).await?.remove(0);
-        Ok(Arc::new(Self { store, api }))
-    }
-
-    pub(super) async fn get(&self, key: Bytes) -> anyhow::Result<Option<Bytes>> {
-        Ok(match &self.api {
-            Api::Native(client) => client.get(key).await?.pair.map(|pair| pair.value),
-            Api::Keyspace(client) => {
-                let request = pb::RangeRequest {
-                    key,
-                    ..Default::default()
-                };
-                client.call(request).await?.kvs.pop().map(|pair| pair.value)
-            }
-        })
+        Ok(Arc::new(Self { store, connection }))
     }
 
     pub(super) async fn delete(&self, key: Bytes) -> anyhow::Result<()> {
-        match &self.api {
-            Api::Native(client) => {
+        match &self.connection {
+            Connection::Godwit(client) => {
                 client.delete(key).await?;
             }
-            Api::Keyspace(client) => {
+            Connection::Etcd(client) => {
                 client
                     .call(pb::DeleteRangeRequest {
                         key,
@@ -76,17 +57,17 @@ impl Target {
     }
 
     /// Sets two keys atomically.
-    pub(super) async fn put_both(&self, keys: [Bytes; 2], value: Bytes) -> anyhow::Result<()> {
-        match &self.api {
-            Api::Native(client) => {
-                let [first, second] = keys.map(|key| Action::put(key, value.clone()));
+    pub(super) async fn put_both(&self, pairs: [(Bytes, Bytes); 2]) -> anyhow::Result<()> {
+        match &self.connection {
+            Connection::Godwit(client) => {
+                let [first, second] = pairs.map(|(key, value)| Action::put(key, value));
                 client
                     .transact(Transaction::new().then(first).then(second))
                     .await?;
             }
-            Api::Keyspace(client) => {
-                let success = Vec::from(keys.map(|key| pb::RequestOp {
-                    request: Some(Request::RequestPut(put(key, value.clone(), 0))),
+            Connection::Etcd(client) => {
+                let success = Vec::from(pairs.map(|(key, value)| pb::RequestOp {
+                    request: Some(Request::RequestPut(put(key, value, 0))),
                 }));
                 client
                     .call(pb::TxnRequest {
@@ -101,11 +82,11 @@ impl Target {
 
     /// Sets a key under a new lease.
     pub(super) async fn put_leased(&self, key: Bytes, value: Bytes) -> anyhow::Result<()> {
-        match &self.api {
-            Api::Native(client) => {
+        match &self.connection {
+            Connection::Godwit(client) => {
                 client.lease(LEASE_TTL).put(key, value).await?;
             }
-            Api::Keyspace(client) => {
+            Connection::Etcd(client) => {
                 let ttl = LEASE_TTL.as_secs().cast_signed();
                 let lease = client.call(pb::LeaseGrantRequest { id: 0, ttl }).await?.id;
                 client.call(put(key, value, lease)).await?;
@@ -115,12 +96,12 @@ impl Target {
     }
 
     pub(super) async fn read_all(&self) -> anyhow::Result<BTreeMap<Bytes, Bytes>> {
-        match &self.api {
-            Api::Native(client) => {
+        match &self.connection {
+            Connection::Godwit(client) => {
                 let pairs = client.scan(KeyRange::all(), usize::MAX).collect().await?;
                 Ok(pairs.into_iter().map(|pair| (pair.key, pair.value)).collect())
             }
-            Api::Keyspace(client) => read_keyspace(client).await,
+            Connection::Etcd(client) => read_keyspace(client).await,
         }
     }
 }

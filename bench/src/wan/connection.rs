@@ -27,7 +27,7 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) async fn get(&self, key: Bytes) -> anyhow::Result<Option<Bytes>> {
+    pub(crate) async fn get(&self, key: Bytes) -> anyhow::Result<Option<Bytes>> {
         Ok(match self {
             Self::Godwit(client) => client.get(key).await?.pair.map(|pair| pair.value),
             // To etcd, a range without an end is one key.

@@ -11,14 +11,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use godwit_testnet::REGIONS;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::WanOptions;
 use super::connection::Connection;
 use super::report::{Latency, Phase, Run};
 use super::tenant::{Tenant, VALUE_BYTES};
-use crate::load::due;
+use crate::load::OpenLoop;
 
 /// Tenant `n` starts in region `n`.
 const TENANTS: [&str; REGIONS] = ["alice", "bob", "carol"];
@@ -86,12 +85,28 @@ impl Traffic {
         options: &WanOptions,
         phases: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
-        let mut in_flight = JoinSet::new();
-        let outcome = tokio::select! {
-            outcome = self.generate(options, &mut in_flight) => outcome,
-            outcome = phases => outcome,
+        let mut random = SmallRng::seed_from_u64(options.seed);
+        let operation = |number: u64, due: Instant| {
+            let (traffic, tenant, due) = (self.clone(), number as usize % REGIONS, due - self.began);
+            let (key, is_put) = (
+                random.random_range(0..self.tenants[tenant].key_count),
+                random.random(),
+            );
+            if (number + 1).is_multiple_of(PROGRESS_S as u64 * u64::from(options.rate)) {
+                self.log_progress(due.as_secs() as usize);
+            }
+            async move {
+                let outcome = match is_put {
+                    true => traffic.tenants[tenant].put(traffic.connection(tenant), key).await,
+                    false => traffic.tenants[tenant].get(traffic.connection(tenant), key).await,
+                };
+                traffic.record(tenant, due);
+                traffic.count(tenant, outcome);
+            }
         };
-        in_flight.join_all().await;
+        let outcome = OpenLoop::start(options.rate.into())?
+            .during(phases, operation)
+            .await;
         self.log("reading all keys back");
         let reads = (0..REGIONS).map(|tenant| self.tenants[tenant].read_back(self.connection(tenant)));
         let read = try_join_all(reads).await.context("the keys cannot be read back");
@@ -121,40 +136,6 @@ impl Traffic {
 
     pub(super) fn log(&self, message: &str) {
         eprintln!("{:5} s  {message}", self.second());
-    }
-
-    async fn generate(
-        self: &Arc<Self>,
-        options: &WanOptions,
-        in_flight: &mut JoinSet<()>,
-    ) -> anyhow::Result<()> {
-        let mut random = SmallRng::seed_from_u64(options.seed);
-        let start = self.began.elapsed();
-        let (mut schedule, mut started) = (due(self.began + start, options.rate.into())?, 0);
-        while let Some(count) = schedule.recv().await {
-            for number in started + 1..=count {
-                let (traffic, tenant) = (self.clone(), number as usize % REGIONS);
-                let (key, is_put) = (
-                    random.random_range(0..self.tenants[tenant].key_count),
-                    random.random(),
-                );
-                let due = start + Duration::from_secs(number) / options.rate;
-                in_flight.spawn(async move {
-                    let outcome = match is_put {
-                        true => traffic.tenants[tenant].put(traffic.connection(tenant), key).await,
-                        false => traffic.tenants[tenant].get(traffic.connection(tenant), key).await,
-                    };
-                    traffic.record(tenant, due);
-                    traffic.count(tenant, outcome);
-                });
-                if number.is_multiple_of(PROGRESS_S as u64 * u64::from(options.rate)) {
-                    self.log_progress(due.as_secs() as usize);
-                }
-            }
-            started = count;
-            std::iter::from_fn(|| in_flight.try_join_next()).collect::<Result<(), _>>()?;
-        }
-        anyhow::bail!("the load's timer has stopped")
     }
 
     fn record(&self, tenant: usize, due: Duration) {

@@ -7,48 +7,88 @@ use std::collections::BTreeMap;
 
 use crate::replay::Stamp;
 
-/// One key's writes.
+/// One key's writes. It is small, since `bench` checks tens of millions of keys.
 #[derive(Debug, Clone, Default)]
 struct Written {
-    attempted: u64,
+    attempted: u32,
     /// The highest sequence number that was acknowledged.
-    acknowledged: u64,
-    /// Writes that are not obsolete, each with the last one that began before it was acknowledged.
-    possible: BTreeMap<u64, u64>,
+    acknowledged: u32,
+    /// Whether that write was a put.
+    has_value: bool,
+}
+
+/// A write that is not obsolete.
+struct Possible {
+    /// The last write that began before it was acknowledged.
+    overlaps: u32,
+    is_put: bool,
 }
 
 /// All keys' writes, and operations that failed.
-pub(crate) struct Ledger {
+pub struct Ledger {
     keys: Vec<Written>,
+    /// By key and sequence number. A key's highest acknowledged write is left out if no later one overlapped it.
+    possible: BTreeMap<(usize, u32), Possible>,
     errors: u64,
 }
 
+/// What a key may hold at one moment.
+pub struct Expected {
+    key: usize,
+    attempted: u32,
+    puts: Vec<u32>,
+    may_be_absent: bool,
+}
+
 impl Ledger {
-    pub(crate) fn new(keys: usize) -> Self {
+    /// For the keys that are numbered below `keys`, all absent.
+    pub fn new(keys: usize) -> Self {
         Self {
             keys: vec![Written::default(); keys],
+            possible: BTreeMap::new(),
             errors: 0,
         }
     }
 
     /// The next write of a key.
-    pub(crate) fn attempt(&mut self, key: usize) -> Stamp {
-        let written = &mut self.keys[key];
+    pub fn attempt(&mut self, key: usize) -> Stamp {
+        self.begin(key, true)
+    }
+
+    /// The same for a deletion. It must not begin during a read of the key.
+    pub fn attempt_deletion(&mut self, key: usize) -> Stamp {
+        self.begin(key, false)
+    }
+
+    fn begin(&mut self, key: usize, is_put: bool) -> Stamp {
+        let (written, overlaps) = (&mut self.keys[key], u32::MAX);
         written.attempted += 1;
-        written.possible.insert(written.attempted, u64::MAX);
+        self.possible
+            .insert((key, written.attempted), Possible { overlaps, is_put });
         Stamp {
             key: key as u64,
-            sequence: written.attempted,
+            sequence: written.attempted.into(),
         }
     }
 
-    pub(crate) fn acknowledge(&mut self, stamp: Stamp) {
-        let written = &mut self.keys[stamp.key as usize];
-        written.acknowledged = written.acknowledged.max(stamp.sequence);
-        written.possible.insert(stamp.sequence, written.attempted);
-        written
+    /// Notes that an attempted write has succeeded.
+    pub fn acknowledge(&mut self, stamp: Stamp) {
+        let (key, sequence) = (stamp.key as usize, stamp.sequence as u32);
+        let written = &mut self.keys[key];
+        let Some(write) = self.possible.get_mut(&(key, sequence)) else {
+            return;
+        };
+        write.overlaps = written.attempted;
+        if sequence > written.acknowledged {
+            (written.acknowledged, written.has_value) = (sequence, write.is_put);
+        }
+        let highest = written.acknowledged;
+        let needless = self
             .possible
-            .retain(|_, overlaps| *overlaps >= written.acknowledged);
+            .extract_if((key, 0)..=(key, highest), |(_, sequence), write| {
+                write.overlaps < highest || (*sequence, write.overlaps) == (highest, highest)
+            });
+        needless.for_each(drop);
     }
 
     pub(crate) fn fail(&mut self) {
@@ -70,11 +110,33 @@ impl Ledger {
 
     /// Whether what was read of a key can be: `None` is an absent key.
     pub(crate) fn admits(&self, key: usize, read: Option<Stamp>) -> bool {
+        self.admits_since(&self.expected(key), read)
+    }
+
+    /// What a read that begins now may find, apart from later writes.
+    pub fn expected(&self, key: usize) -> Expected {
         let written = &self.keys[key];
-        match read {
-            Some(stamp) => stamp.key == key as u64 && written.possible.contains_key(&stamp.sequence),
-            None => written.acknowledged == 0,
+        let mut expected = Expected {
+            key,
+            attempted: written.attempted,
+            puts: Vec::from_iter(written.has_value.then_some(written.acknowledged)),
+            may_be_absent: !written.has_value,
+        };
+        for ((_, sequence), write) in self.possible.range((key, 0)..=(key, u32::MAX)) {
+            expected.puts.extend(write.is_put.then_some(*sequence));
+            expected.may_be_absent |= !write.is_put;
         }
+        expected
+    }
+
+    /// Whether a read that began at `expected`, and has ended, can have found this.
+    pub fn admits_since(&self, expected: &Expected, read: Option<Stamp>) -> bool {
+        let Some(stamp) = read else {
+            return expected.may_be_absent;
+        };
+        let later = expected.attempted + 1..=self.keys[expected.key].attempted;
+        let is_possible = |sequence| expected.puts.contains(&sequence) || later.contains(&sequence);
+        stamp.key == expected.key as u64 && u32::try_from(stamp.sequence).is_ok_and(is_possible)
     }
 }
 
@@ -91,6 +153,35 @@ mod tests {
         let third = ledger.attempt(0);
         ledger.acknowledge(third);
         assert_eq!(both.map(|stamp| ledger.admits(0, Some(stamp))), [false; 2]);
+    }
+
+    #[test]
+    fn a_read_may_find_any_write_that_it_overlaps() {
+        let mut ledger = Ledger::new(1);
+        let write = |ledger: &mut Ledger| {
+            let stamp = ledger.attempt(0);
+            ledger.acknowledge(stamp);
+            stamp
+        };
+        let [first, second] = [(); 2].map(|()| write(&mut ledger));
+        let expected = ledger.expected(0);
+        let [third, fourth] = [(); 2].map(|()| write(&mut ledger));
+        let unsent = Stamp { key: 0, sequence: 5 };
+        let admitted =
+            [first, second, third, fourth, unsent].map(|it| ledger.admits_since(&expected, Some(it)));
+        assert_eq!(admitted, [false, true, true, true, false]);
+        assert!(ledger.possible.is_empty(), "a key at rest takes no entry");
+    }
+
+    #[test]
+    fn a_key_may_be_absent_after_a_deletion_and_must_be_after_an_acknowledged_one() {
+        let mut ledger = Ledger::new(1);
+        let put = ledger.attempt(0);
+        ledger.acknowledge(put);
+        let deletion = ledger.attempt_deletion(0);
+        assert!(ledger.admits(0, Some(put)) && ledger.admits(0, None));
+        ledger.acknowledge(deletion);
+        assert!(!ledger.admits(0, Some(put)) && ledger.admits(0, None));
     }
 
     #[test]

@@ -44,6 +44,7 @@ pub use cluster::{Cluster, Launch};
 use controller::config::PolicyName;
 pub use error::DemoError;
 use files::{file_error, temporary_directory, to_csv, write_file};
+pub use ledger::{Expected, Ledger};
 pub use measured::Measured;
 pub use prepare::{Prepared, Workload};
 pub use replayer::{DEADLINE, OPERATIONS_PER_S, Replayer};

@@ -5,9 +5,9 @@ use tokio::time::Instant;
 
 use super::deployment::{Deployment, Form, Records};
 use super::population::{NEAREST_MS, REGIONS, User};
-use super::report::UsersReport;
 use super::traffic::{Kind, Traffic, millis_since};
 use crate::median::median;
+use crate::report::Report;
 
 const SAMPLES: usize = 5;
 const CONCURRENCY: usize = 64;
@@ -17,7 +17,7 @@ const USERS_MAX: usize = 20_000;
 pub(super) async fn first_accesses(
     deployment: &Deployment<'_>,
     traffic: &Traffic<'_, Records>,
-    report: &mut UsersReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     for (region, name) in REGIONS.into_iter().enumerate() {
         let ids = Vec::from_iter((0..SAMPLES).map(|sample| format!("{sample}-new-in-{name}")));
@@ -51,7 +51,7 @@ pub(super) async fn cpu_time(
     deployment: &Deployment<'_>,
     entities: &Traffic<'_, Records>,
     users: &[User],
-    report: &mut UsersReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     let keys = entities.with_store(deployment.connect(Form::Keys, entities.sites).await?);
     let home = keys.store.clients[&keys.sites[0].zone]

@@ -3,7 +3,6 @@
 mod cost;
 mod deployment;
 mod population;
-mod report;
 mod sessions;
 mod strangers;
 mod synthetic;
@@ -11,7 +10,6 @@ mod trace;
 mod traffic;
 mod travel;
 
-pub use report::UsersReport;
 pub use sessions::replay_sessions;
 pub use synthetic::{Part, synthetic};
 pub use trace::replay;

@@ -19,13 +19,13 @@ use godwit_demo::replay::RowKind;
 use tokio::time::{Instant, sleep_until};
 
 use super::deployment::{Deployment, Form, Manner, scratch_directory};
-use super::report::UsersReport;
 use super::trace::SHORT_WINDOWS;
-use super::traffic::{ACCESS_INTERVAL, Kind, Traffic};
+use super::traffic::{ACCESS_INTERVAL, ERRORS, Kind, Traffic};
 use crate::geo::etcd::GeoEtcd;
 use crate::geo::layout::Layout;
 use crate::geo::{GeoOptions, Goal};
 use crate::peer::{Etcd, Peer};
+use crate::report::Report;
 
 const ACCESSES_PER_S: u32 = 700;
 /// The trace is cut where its sample reaches this.
@@ -60,17 +60,22 @@ struct Replay<'a> {
 ///
 /// # Errors
 /// When etcd is missing or the trace cannot be used. Failed clusters and operations are in the report.
-pub async fn replay_sessions(options: &GeoOptions, accesses_per_row: u32) -> anyhow::Result<UsersReport> {
+pub async fn replay_sessions(
+    options: &GeoOptions,
+    accesses_per_row: u32,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let (etcd, mut options) = (Etcd::find(options.etcd.as_deref())?, options.clone());
     options.settings.insert(0, SHORT_WINDOWS.to_owned());
     let untrained = read_whole(&options)?;
     let replay = Replay::new(&options, &untrained, accesses_per_row)?;
-    let mut report = UsersReport::new(replay.describe(), &options.settings);
-    let outcome = Box::pin(replay.on_godwit(Form::Entities, &mut report)).await;
+    report.add_condition(replay.describe());
+    report.add_condition(format!("Settings: {}", options.settings.join(", ")));
+    let outcome = Box::pin(replay.on_godwit(Form::Entities, report)).await;
     let ours = report.note(Form::Entities.name(), outcome);
-    let outcome = Box::pin(replay.on_godwit(Form::Keys, &mut report)).await;
+    let outcome = Box::pin(replay.on_godwit(Form::Keys, report)).await;
     let ranges = report.note(Form::Keys.name(), outcome);
-    let outcome = Box::pin(replay.on_etcd(&etcd, &mut report)).await;
+    let outcome = Box::pin(replay.on_etcd(&etcd, report)).await;
     for (name, theirs) in [
         (Form::Keys.name(), ranges),
         ("etcd", report.note("etcd", outcome)),
@@ -80,8 +85,8 @@ pub async fn replay_sessions(options: &GeoOptions, accesses_per_row: u32) -> any
             report.at_most(&figure, ours / theirs, LATENCY_RATIO_MAX);
         }
     }
-    report.errors = replay.errors.get();
-    Ok(report)
+    report.add_faults("", ERRORS, replay.errors.get());
+    Ok(())
 }
 
 /// Reads twice, since the regions are chosen by the days that are asked for.
@@ -168,7 +173,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns the mean latency.
-    async fn on_godwit(&self, form: Form, report: &mut UsersReport) -> anyhow::Result<f64> {
+    async fn on_godwit(&self, form: Form, report: &mut Report) -> anyhow::Result<f64> {
         let Untrained { sites, rtt, .. } = self.untrained;
         let deployment = Box::pin(Deployment::start(self.options, sites, rtt, form)).await?;
         let records = deployment.connect(form, sites).await?.with(Manner::Timestamped);
@@ -186,7 +191,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns the mean latency.
-    async fn on_etcd(&self, etcd: &Etcd, report: &mut UsersReport) -> anyhow::Result<f64> {
+    async fn on_etcd(&self, etcd: &Etcd, report: &mut Report) -> anyhow::Result<f64> {
         let Untrained { sites, rtt, .. } = self.untrained;
         let mut rows = BTreeMap::new();
         for session in self.by_key.values().flatten().filter(|it| self.is_measured(it)) {
@@ -216,7 +221,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns the weighted mean latency.
-    async fn measure(&self, name: &str, traffic: &Traffic<'_, impl Store>, report: &mut UsersReport) -> f64 {
+    async fn measure(&self, name: &str, traffic: &Traffic<'_, impl Store>, report: &mut Report) -> f64 {
         let started = Instant::now();
         let keys = self.by_key.iter();
         let replays = keys.map(|(key, sessions)| self.replay_key(traffic, key, sessions, started));

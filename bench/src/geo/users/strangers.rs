@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::deployment::{Deployment, Manner, Records};
 use super::population::User;
-use super::report::UsersReport;
 use super::traffic::{ACCESS_INTERVAL, Kind, Traffic, VISIT_ACCESSES, paced};
+use crate::report::Report;
 
 const STRANGERS_REGION: usize = 0;
 /// Twice what the fixed rule needs for a move.
@@ -36,7 +36,7 @@ pub(super) struct Strangers<'a> {
 
 impl Strangers<'_> {
     /// Each owner gets passive puts, which end as its visit begins.
-    pub(super) async fn chatty_friend(&self, report: &mut UsersReport) -> anyhow::Result<()> {
+    pub(super) async fn chatty_friend(&self, report: &mut Report) -> anyhow::Result<()> {
         let alone = self.visit().await;
         let before = self.deployment.collection().await?;
         let friend = self.traffic.with_store(self.traffic.store.with(Manner::Passive));
@@ -51,7 +51,7 @@ impl Strangers<'_> {
     }
 
     /// The job is not passive. The owners keep visiting while it runs, and visit once more after it.
-    pub(super) async fn report_job(&self, report: &mut UsersReport) -> anyhow::Result<()> {
+    pub(super) async fn report_job(&self, report: &mut Report) -> anyhow::Result<()> {
         let alone = self.visit().await;
         let (before, is_over) = (self.deployment.collection().await?, Cell::new(false));
         let has_read = Cell::new(false);
@@ -134,7 +134,7 @@ impl Strangers<'_> {
         part: &str,
         before: &CollectionStatus,
         latencies: [Vec<f64>; 2],
-        report: &mut UsersReport,
+        report: &mut Report,
     ) -> anyhow::Result<()> {
         let moves = self
             .deployment

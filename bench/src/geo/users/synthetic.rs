@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use super::cost;
 use super::deployment::{Deployment, Form, Records, scratch_directory};
 use super::population::{self, REGIONS, User};
-use super::report::UsersReport;
 use super::strangers::Strangers;
-use super::traffic::{ACCESS_INTERVAL, Kind, Traffic, VISIT_ACCESSES, local_percent, paced};
+use super::traffic::{ACCESS_INTERVAL, ERRORS, Kind, Traffic, VISIT_ACCESSES, local_percent, paced};
 use super::travel::follow_travelers;
 use crate::geo::etcd::GeoEtcd;
 use crate::geo::layout::Layout;
 use crate::geo::{GeoOptions, Goal};
 use crate::peer::{Etcd, Peer};
+use crate::report::Report;
 
 /// For how long visits begin, in a part that samples the users.
 const ARRIVALS_S: u32 = 28;
@@ -61,7 +61,7 @@ struct Bench<'a> {
     users: &'a [User],
     rate: u32,
     errors: &'a Cell<u64>,
-    report: UsersReport,
+    report: &'a mut Report,
 }
 
 /// Runs `parts`, or all if there are none, for `count` users who make `rate` accesses a second.
@@ -73,7 +73,8 @@ pub async fn synthetic(
     count: usize,
     rate: u32,
     parts: &[Part],
-) -> anyhow::Result<UsersReport> {
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let parts = if parts.is_empty() {
         Part::value_variants()
     } else {
@@ -84,7 +85,9 @@ pub async fn synthetic(
         .then(|| Etcd::find(options.etcd.as_deref()))
         .transpose()?;
     let (sites, rtt) = &population::network();
-    let workload = format!("Synthetic workload: {count} users, {rate} accesses a second, emulated regions");
+    report.add_condition(format!(
+        "Synthetic workload: {count} users, {rate} accesses a second, emulated regions"
+    ));
     let mut bench = Bench {
         options,
         sites,
@@ -92,7 +95,7 @@ pub async fn synthetic(
         users: &population::users(count, options.workload.seed),
         rate,
         errors: &Cell::default(),
-        report: UsersReport::new(workload, &options.settings),
+        report,
     };
     let (mut ours, mut others) = (None, Vec::new());
     if parts.iter().any(|part| !matches!(part, Part::Keys | Part::Etcd)) {
@@ -120,8 +123,8 @@ pub async fn synthetic(
                 .at_most(&format!("mean latency, entities to {name}"), ours / theirs, 0.2);
         }
     }
-    bench.report.errors = bench.errors.get();
-    Ok(bench.report)
+    bench.report.add_faults("", ERRORS, bench.errors.get());
+    Ok(())
 }
 
 impl<'a> Bench<'a> {
@@ -135,7 +138,7 @@ impl<'a> Bench<'a> {
             mean_ms = self.report.note("entities", outcome);
         }
         if parts.contains(&Part::NewClient) {
-            let outcome = cost::first_accesses(deployment, traffic, &mut self.report).await;
+            let outcome = cost::first_accesses(deployment, traffic, self.report).await;
             self.report.note("new-client", outcome);
         }
         if parts.contains(&Part::Travel) {
@@ -145,7 +148,7 @@ impl<'a> Bench<'a> {
                 traffic,
                 users,
                 interval,
-                &mut self.report,
+                self.report,
             ))
             .await;
             self.report.note("travel", outcome);
@@ -158,17 +161,17 @@ impl<'a> Bench<'a> {
             visit_interval: self.visit_interval(),
         };
         if parts.contains(&Part::Friend) {
-            let outcome = Box::pin(strangers.chatty_friend(&mut self.report)).await;
+            let outcome = Box::pin(strangers.chatty_friend(self.report)).await;
             self.report.note("friend", outcome);
         }
         // After the friend, since the job's single reads may change the rule.
         if parts.contains(&Part::Report) {
-            let outcome = Box::pin(strangers.report_job(&mut self.report)).await;
+            let outcome = Box::pin(strangers.report_job(self.report)).await;
             self.report.note("report", outcome);
         }
         // This saturates the machine, and the splits and copies that follow would disturb the parts above.
         if parts.contains(&Part::Cpu) {
-            let outcome = cost::cpu_time(deployment, traffic, self.users, &mut self.report).await;
+            let outcome = cost::cpu_time(deployment, traffic, self.users, self.report).await;
             self.report.note("cpu", outcome);
         }
         if parts.contains(&Part::Failover) {

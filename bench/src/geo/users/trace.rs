@@ -5,8 +5,9 @@
 use godwit_demo::demo::{Replayer, Untrained};
 
 use super::deployment::{Deployment, Form};
-use super::report::UsersReport;
+use super::traffic::ERRORS;
 use crate::geo::GeoOptions;
+use crate::report::Report;
 
 /// Ranges are split only at the end of a window, and a replay is shorter than a default one.
 pub(super) const SHORT_WINDOWS: &str = "profiler.window_ms=3000";
@@ -15,7 +16,7 @@ pub(super) const SHORT_WINDOWS: &str = "profiler.window_ms=3000";
 ///
 /// # Errors
 /// When the trace cannot be used. Failed clusters and operations are in the report.
-pub async fn replay(options: &GeoOptions) -> anyhow::Result<UsersReport> {
+pub async fn replay(options: &GeoOptions, report: &mut Report) -> anyhow::Result<()> {
     let (mut options, days) = (options.clone(), options.workload.days);
     options.settings.insert(0, SHORT_WINDOWS.to_owned());
     let untrained = Untrained::read(&options.workload.source, days, 0)?;
@@ -25,19 +26,20 @@ pub async fn replay(options: &GeoOptions) -> anyhow::Result<UsersReport> {
         untrained.plan.rows(),
         untrained.describe_network()
     );
-    let mut report = UsersReport::new(workload, &options.settings);
+    report.add_condition(workload);
+    report.add_condition(format!("Settings: {}", options.settings.join(", ")));
     for form in [Form::Keys, Form::Entities] {
-        let outcome = Box::pin(replay_on(form, &options, &untrained, &mut report)).await;
+        let outcome = Box::pin(replay_on(form, &options, &untrained, report)).await;
         report.note(form.name(), outcome);
     }
-    Ok(report)
+    Ok(())
 }
 
 async fn replay_on(
     form: Form,
     options: &GeoOptions,
     untrained: &Untrained,
-    report: &mut UsersReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     let Untrained {
         trace,
@@ -59,7 +61,8 @@ async fn replay_on(
     ] {
         report.add(&format!("{}: {figure}", form.name()), value);
     }
-    report.errors += replayer.verify().await + replayer.errors();
+    let errors = replayer.verify().await + replayer.errors();
+    report.add_faults("", &format!("{ERRORS}, on {}", form.name()), errors);
     let shards = deployment.cluster.shards().await?.len();
     report.add(&format!("{}: shards", form.name()), shards as f64);
     if form == Form::Entities {

@@ -13,6 +13,8 @@ use super::population::{NEAREST_MS, User};
 
 pub(super) const VISIT_ACCESSES: u32 = 20;
 pub(super) const ACCESS_INTERVAL: Duration = Duration::from_millis(500);
+/// The figure of [`Traffic::errors`].
+pub(super) const ERRORS: &str = "operations that failed or read a wrong value";
 const VALUE_BYTES: usize = 100;
 const ERRORS_PRINTED_MAX: u64 = 10;
 

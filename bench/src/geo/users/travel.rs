@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::deployment::{Deployment, Records};
 use super::population::{REGIONS, User};
-use super::report::UsersReport;
 use super::traffic::{ACCESS_INTERVAL, Kind, Traffic, VISIT_ACCESSES, is_local, paced};
 use crate::median::median;
+use crate::report::Report;
 
 /// With the 42 of the part `entities` at the default rate, fewer than the 100 that a learned rule needs.
 const FIXED_TRAVELERS_MAX: usize = 48;
@@ -32,7 +32,7 @@ pub(super) async fn follow_travelers(
     traffic: &Traffic<'_, Records>,
     users: &[User],
     interval: Duration,
-    report: &mut UsersReport,
+    report: &mut Report,
 ) -> anyhow::Result<()> {
     let pairs = users.iter().skip(REGIONS.len()).zip(users);
     let pairs = Vec::from_iter(pairs.filter(|(user, _)| user.travels()));
@@ -95,7 +95,7 @@ async fn wait_until_learned(deployment: &Deployment<'_>) -> anyhow::Result<bool>
     Ok(true)
 }
 
-fn add_figures(report: &mut UsersReport, prefix: &str, remote: Vec<f64>, bound: f64) {
+fn add_figures(report: &mut Report, prefix: &str, remote: Vec<f64>, bound: f64) {
     let late = remote.iter().filter(|count| **count > bound).count();
     let most = remote.iter().copied().fold(0.0, f64::max);
     report.add(&format!("{prefix}travelers"), remote.len() as f64);

@@ -48,8 +48,15 @@ pub(crate) fn write_json(file: Option<&Path>, report: &impl Serialize) -> anyhow
 }
 
 /// Writes a report that is still to grow; not into what cannot take it back.
-pub(crate) fn keep_json(file: Option<&Path>, report: &impl Serialize) -> anyhow::Result<()> {
+fn keep_json(file: Option<&Path>, report: &impl Serialize) -> anyhow::Result<()> {
     write_json(file.filter(|file| is_replaceable(file)), report)
+}
+
+/// The same, but an error is only printed: it must not end a long run.
+pub(crate) fn try_keep_json(file: Option<&Path>, report: &impl Serialize) {
+    if let Err(e) = keep_json(file, report) {
+        eprintln!("bench: {e:#}");
+    }
 }
 
 #[cfg(test)]
