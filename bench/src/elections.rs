@@ -113,7 +113,8 @@ impl Elections {
 }
 
 /// Moves one home to the next replica. Successive rounds take the keyspace and each shard in rotation.
-pub(crate) async fn move_home(admin: &AdminClient, round: usize) -> anyhow::Result<()> {
+/// Shards that begin with the prefix `spared` stay.
+pub(crate) async fn move_home(admin: &AdminClient, round: usize, spared: &str) -> anyhow::Result<()> {
     let reply = admin.shards(ShardsRequest::default()).await?;
     let keyspaces = reply
         .keyspaces
@@ -121,7 +122,7 @@ pub(crate) async fn move_home(admin: &AdminClient, round: usize) -> anyhow::Resu
         .filter_map(|keyspace| keyspace.shard.as_ref());
     let settled = keyspaces
         .chain(&reply.shards)
-        .filter(|shard| shard.migration_id == 0);
+        .filter(|shard| shard.migration_id == 0 && !shard.start.starts_with(spared.as_bytes()));
     let shard = settled.cycle().nth(round).context("every shard is moving")?;
     let hosts = shard.replicas.iter().map(|replica| replica.host_id);
     let request = MoveHomeRequest {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::load::Latencies;
@@ -43,8 +44,21 @@ pub(super) trait Perform: Send + 'static {
     fn perform(&mut self) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
+/// The set returns the workers at `end`.
+pub(super) fn spawn<W: Perform>(
+    workers: Vec<W>,
+    end: Instant,
+    pace: Duration,
+    tally: &SharedTally,
+) -> JoinSet<W> {
+    workers
+        .into_iter()
+        .map(|worker| run(worker, end, pace, tally.clone()))
+        .collect()
+}
+
 /// Performs one operation at a time until `end`, on average no more than one per `pace`.
-pub(super) async fn run<W: Perform>(mut worker: W, end: Instant, pace: Duration, tally: SharedTally) -> W {
+async fn run<W: Perform>(mut worker: W, end: Instant, pace: Duration, tally: SharedTally) -> W {
     let mut due = Instant::now() + pace.mul_f64(rand::random());
     while due.max(Instant::now()) < end {
         if Instant::now() < due {

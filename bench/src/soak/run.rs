@@ -1,16 +1,20 @@
 //! The phases of a soak: start, load the keys, run and sample, read everything back.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
 use client::{AdminClient, ClientConfig};
 use futures_util::future::try_join_all;
+use godwit_localcluster::free_address;
 use godwit_node::config::HostConfig;
 use placement::Keyspace;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::collection::Followed;
+use super::entity_api::COLLECTION;
+use super::entity_worker::{ENTITY_WORKERS, EntityWorker};
 use super::pace::{self, SharedTally};
 use super::samples::{self, MEMORY_BYTES_MAX, Sampler};
 use super::target::{LEASE_TTL, Target};
@@ -18,7 +22,7 @@ use super::worker::{WORKERS, Worker};
 use crate::elections::{Elections, move_home};
 use crate::measurement::MeasurementArgs;
 use crate::output;
-use crate::peer::{Peer, Route, keyspace};
+use crate::peer::{Route, keyspace};
 use crate::report::Report;
 
 const HOSTS: usize = 3;
@@ -39,7 +43,7 @@ pub struct SoakOptions {
     /// Offers at most this many operations per second. Without it, the clients go as fast as they can.
     #[arg(long, value_name = "PER_S", value_parser = value_parser!(u32).range(1..))]
     pub rate: Option<u32>,
-    /// The number of keys, a quarter of them in the keyspace.
+    /// The number of keys, a quarter of them in the keyspace. For each hundred there is also an entity.
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(2 * u64::from(WORKERS)..))]
     pub keys: u64,
     /// The retention period of the shards and the keyspace.
@@ -71,12 +75,20 @@ pub async fn soak(
     options.svg.as_deref().map_or(Ok(()), output::check)?;
     let (folder, mut godwit) = (measurement.scratch()?, measurement.godwit(SHARDS)?);
     godwit.settings.splice(..0, base_settings(options));
-    let cluster = godwit.start(folder.path(), HOSTS).await?;
+    let (mut hosts, mut monitors) = (godwit.specs(folder.path(), HOSTS)?, Vec::new());
+    for (number, host) in (1..).zip(&mut hosts) {
+        let monitor = free_address()?;
+        host.region = format!("r{number}");
+        host.flags.push(format!("--listen-metrics={monitor}"));
+        monitors.push(monitor);
+    }
+    let cluster = godwit.start_hosts(&hosts).await?;
     let (admin, tally) = (
         AdminClient::new(ClientConfig::new(&cluster.endpoints))?,
         SharedTally::default(),
     );
     let keyspace = keyspace::create(&cluster, Keyspace::DEFAULT, options.retention_ms).await?;
+    let followed = Box::pin(Followed::create(&admin, &hosts, &tally)).await?;
     let targets = [
         Target::connect(Route::Stream, cluster.endpoints.clone()).await?,
         Target::connect(Route::Etcd, keyspace).await?,
@@ -89,8 +101,11 @@ pub async fn soak(
         )
     };
     let workers = try_join_all((0..WORKERS).map(load)).await?;
+    let load = |number| EntityWorker::load(number, followed.regions.clone(), options);
+    let owners = try_join_all((0..ENTITY_WORKERS).map(load)).await?;
     let mut sampler = Sampler {
         cluster: &cluster,
+        monitors: &monitors,
         admin: &admin,
         tally: &tally,
         elections: Elections::begin(&admin, &cluster.endpoints).await?,
@@ -99,30 +114,66 @@ pub async fn soak(
     };
 
     let (began, duration) = (Instant::now(), Duration::from_secs(options.duration_s.into()));
-    let pace = options
-        .rate
-        .map_or(Duration::ZERO, |rate| Duration::from_secs(WORKERS.into()) / rate);
-    let workers = JoinSet::from_iter(
-        workers
-            .into_iter()
-            .map(|it| pace::run(it, began + duration, pace, tally.clone())),
-    );
+    let pace = options.rate.map_or(Duration::ZERO, |rate| {
+        Duration::from_secs((WORKERS + ENTITY_WORKERS).into()) / rate
+    });
+    let workers = pace::spawn(workers, began + duration, pace, &tally);
+    let owners = pace::spawn(owners, began + duration, pace, &tally);
     move_and_sample(began, options.duration_s, &mut sampler, report).await?;
     // The last interval includes the operations that are still in flight at the end.
-    let workers = workers.join_all().await;
+    let (workers, owners) = (workers.join_all().await, owners.join_all().await);
     sampler.sample(began, report).await?;
     samples::judge(report);
     if let Some(file) = &options.svg {
         output::write(file, &samples::plot(report))?;
     }
 
+    let moves: u64 = admin
+        .collections()
+        .await?
+        .collections
+        .iter()
+        .map(|it| it.moves)
+        .sum();
+    report.add("Automatic moves of entities", moves as f64);
     sleep(LEASE_TTL * 3).await;
+    read_back_keys(&targets, &workers, report).await?;
+    read_back_entities(&followed, &owners, report).await
+}
+
+async fn read_back_keys(
+    targets: &[Arc<Target>; 2],
+    workers: &[Worker],
+    report: &mut Report,
+) -> anyhow::Result<()> {
     // The two targets have no key in common.
-    let mut stored = targets[0].read_all().await?;
+    let (mut stored, collection) = (targets[0].read_all().await?, format!("{COLLECTION}/"));
+    stored.retain(|key, _| !key.starts_with(collection.as_bytes()));
     stored.append(&mut targets[1].read_all().await?);
     report.add("Keys read back", stored.len() as f64);
     let wrong: u64 = workers.iter().map(|worker| worker.check_all(&mut stored)).sum();
     report.add_faults("", "wrong reads of keys", wrong + stored.len() as u64);
+    Ok(())
+}
+
+async fn read_back_entities(
+    followed: &Followed,
+    owners: &[EntityWorker],
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let mut stored = followed.read_all().await?;
+    report.add("Keys of entities read back", stored.len() as f64);
+    let compared = report.note(
+        "comparing the feeds' copies",
+        followed.compare_copies(&stored).await,
+    );
+    report.at_least(
+        "The feeds' copies equal the store",
+        compared.is_some().into(),
+        1.0,
+    );
+    let wrong: u64 = owners.iter().map(|owner| owner.check_all(&mut stored)).sum();
+    report.add_faults("", "wrong reads of entities", wrong + stored.len() as u64);
     Ok(())
 }
 
@@ -156,7 +207,8 @@ async fn move_and_sample(
     let moving = async {
         for (round, interval) in (1..intervals).step_by(INTERVALS_PER_MOVE).enumerate() {
             end_of(interval).await;
-            if let Err(error) = move_home(admin, round).await {
+            // The home of a slot may not leave its region.
+            if let Err(error) = move_home(admin, round, &format!("{COLLECTION}/")).await {
                 tally.record_failure(&error.context("move"));
             }
         }

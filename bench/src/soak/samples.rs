@@ -4,6 +4,7 @@ use client::AdminClient;
 use godwit_demo::report::plot::{Series, panels};
 use tokio::time::Instant;
 
+use super::gauges::{self, ANONYMOUS};
 use super::pace::SharedTally;
 use crate::elections::Elections;
 use crate::peer::Cluster;
@@ -26,6 +27,8 @@ const DISK: &str = "MiB: disk space";
 
 pub(super) struct Sampler<'a> {
     pub(super) cluster: &'a Cluster,
+    /// The hosts' `monitoring.listen`.
+    pub(super) monitors: &'a [String],
     pub(super) admin: &'a AdminClient,
     pub(super) tally: &'a SharedTally,
     pub(super) elections: Elections,
@@ -74,6 +77,9 @@ impl Sampler<'_> {
             let resident = usage_of(self.cluster.hosts[host].id())?.resident_bytes as f64 / MIB;
             add(RESIDENT, resident);
             add(DISK, self.admin.usage_of(endpoint).await?.used_bytes as f64 / MIB);
+            for (name, value) in gauges::read(&self.monitors[host]).await? {
+                add(&name, value);
+            }
             line += &format!(" {resident:.0}");
         }
         line.extend(
@@ -109,7 +115,7 @@ pub(super) fn judge(report: &mut Report) {
             ELECTIONS => report.at_most("Unplanned elections", highest, 0.0),
             _ => {}
         }
-        if [RESIDENT, DISK].iter().any(|end| name.ends_with(end)) {
+        if [RESIDENT, ANONYMOUS, DISK].iter().any(|end| name.ends_with(end)) {
             report.at_most(&format!("{name}, last quarter / third"), last_to(3), GROWTH_MAX);
         }
         if name.ends_with(RESIDENT) {
@@ -188,6 +194,7 @@ mod tests {
                 "highest",
             ),
             (of_host(DISK), 100.0, [100.0, 100.0, 100.0, 111.0], "/ third"),
+            (of_host(ANONYMOUS), 100.0, [100.0, 100.0, 100.0, 111.0], "/ third"),
             (ELECTIONS.to_owned(), 0.0, [0.0, 0.0, 0.0, 1.0], "elections"),
             (FAILURES.to_owned(), 0.0, [0.0, 1.0, 0.0, 0.0], "Failed"),
         ] {

@@ -167,6 +167,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "placement",
                 "localcluster",
                 "etcd",
+                "plain",
                 "testnet",
             ]),
         ),

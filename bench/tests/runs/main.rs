@@ -1,0 +1,4 @@
+//! Subcommands from end to end, at their smallest.
+
+mod soak;
+mod wan;
