@@ -424,7 +424,9 @@ impl Attempt {
 
     /// Whether all reads held at one instant.
     pub(super) fn is_consistent(&self) -> BoxFuture<'_, Result<bool, Failure>> {
-        let is_one_read = self.is_at_cut() || self.log().reads.len() == 1 && self.unconfirmed.is_none();
+        // The gaps between buffered writes are noted as one read, but each takes a request of its own.
+        let is_one_request = !self.has_writes() && self.log().reads.len() == 1;
+        let is_one_read = self.is_at_cut() || is_one_request && self.unconfirmed.is_none();
         Box::pin(async move {
             Ok(is_one_read
                 || pass(&self.deadline, &self.reads(), 0, Hold::Nothing)

@@ -301,3 +301,31 @@ async fn a_key_that_appears_between_two_deleted_ranges_restarts_the_function() {
     });
     assert_eq!(first.await.unwrap(), "c");
 }
+
+#[tokio::test]
+async fn an_abort_that_rests_on_one_scan_around_a_deleted_range_is_validated() {
+    let cluster = Cluster::start(1, 1).await;
+    let (client, other, runs) = (
+        cluster.client().await,
+        &cluster.client().await,
+        &AtomicU32::new(0),
+    );
+    client.put("f", "").await.unwrap();
+    let aborted = client.run(async |tx| {
+        let run = runs.fetch_add(1, Ordering::Relaxed);
+        // After a reader's conflict, the next attempt's reads ask the quorum.
+        if run == 0 {
+            tx.get("0").await?;
+            other.put("0", "").await.unwrap();
+            return Ok(());
+        }
+        tx.delete_range(KeyRange::prefix("b"));
+        tx.scan(KeyRange::of("a".."z"), 1).await?;
+        if run == 1 {
+            other.put("a", "").await.unwrap();
+        }
+        Err::<(), _>(TxError::abort("only the reads count"))
+    });
+    assert!(matches!(aborted.await, Err(TxError::Aborted(_))));
+    assert_eq!(runs.load(Ordering::Relaxed), 3);
+}
