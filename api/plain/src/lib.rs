@@ -25,6 +25,7 @@ mod memory;
 mod outbox;
 mod range;
 mod read_mode;
+mod relay;
 mod request_id;
 mod resume_tokens;
 mod scan;

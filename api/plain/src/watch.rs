@@ -1,5 +1,4 @@
-//! Watches. A task moves the SDK's updates, which the memory budget does not see, into a queue that it does.
-//! When that is full, the task ends the SDK's watch and resumes it later, so the backlog stays in the shards.
+//! Watches of plain keys.
 
 use bytes::Bytes;
 use client::grpc::PAGE_BYTES_MAX;
@@ -8,7 +7,7 @@ use client::{
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use godwit_budget::{Stage, Window};
+use godwit_budget::Slot;
 use godwit_http::grpc::Messages;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
@@ -20,16 +19,18 @@ use crate::heartbeat::Heartbeat;
 use crate::outbox::{Outbox, RESPONSE_EVENTS_MAX};
 use crate::proto::watch_request::Position;
 use crate::proto::{Event, KeyValue, ScanRequest, WatchRequest, WatchResponse, event};
+use crate::relay::{Next, Relay, Source};
 use crate::resume_tokens::TokenSchedule;
 use crate::{SCHEMA, range};
 
-struct Relay {
+struct RangeSource {
     client: Client,
     range: KeyRange,
     previous: bool,
     has_points: bool,
-    window: Window,
-    outbox: Outbox,
+    batcher: Batcher,
+    /// Where the watch and the batcher stood before the last batch, which may not have been sent.
+    resumption: (WatchFrom, Batcher),
 }
 
 /// Turns a watch's items into responses.
@@ -135,7 +136,7 @@ async fn watch(
     opening: Opening,
     bytes_max: u64,
 ) -> Result<Messages, CallError> {
-    let mut batcher = Batcher {
+    let batcher = Batcher {
         tokens: TokenSchedule::of(&request),
         is_consistent: request.consistent.then_some(false),
     };
@@ -154,16 +155,16 @@ async fn watch(
             WatchFrom::Position(WatchPosition::from_bytes(&token).ok_or(InvalidRequest::ResumeToken)?)
         }
     };
-    let (outbox, responses) = Outbox::new();
-    let relay = Relay {
+    let (relay, responses) = Relay::new(&call.account, bytes_max);
+    let mut source = RangeSource {
         client: call.client(),
         range,
         previous: request.return_previous,
         has_points: request.consistent,
-        window: Window::new(call.account, Stage::Response, bytes_max),
-        outbox,
+        batcher: batcher.clone(),
+        resumption: (from, batcher),
     };
-    let watch = relay.watch(from).await?;
+    let watch = source.open().await?;
     let created = WatchResponse {
         created: opening == Opening::First,
         synced: opening == Opening::Later,
@@ -171,14 +172,19 @@ async fn watch(
         resume_token: watch.position().to_bytes(),
         ..WatchResponse::default()
     };
-    batcher.tokens.note_token(&created.resume_token);
-    relay.outbox.push(&created, None);
-    tokio::spawn(async move { relay.outbox.fill(relay.forward(watch, batcher)).await });
+    source.batcher.tokens.note_token(&created.resume_token);
+    relay.announce(&created);
+    relay.spawn(source, watch, None);
     Ok(responses)
 }
 
-impl Relay {
-    async fn watch(&self, from: WatchFrom) -> Result<Watch, CallError> {
+impl Source for RangeSource {
+    type Watch = Watch;
+    type Batch = Batch;
+
+    async fn open(&mut self) -> Result<Watch, CallError> {
+        let (from, batcher) = self.resumption.clone();
+        self.batcher = batcher;
         let options = WatchOptions {
             from,
             previous: self.previous,
@@ -189,40 +195,29 @@ impl Relay {
         })
     }
 
-    async fn forward(&self, mut watch: Watch, mut batcher: Batcher) -> Result<!, CallError> {
-        let mut reserved = None;
+    async fn next(&mut self, watch: &mut Watch) -> Result<Next<Batch>, CallError> {
         loop {
-            let (position, before) = (watch.position(), batcher.clone());
-            let Some(Batch {
-                events,
-                bytes,
-                mut last,
-            }) = batcher.next(&mut watch).await?
-            else {
-                continue;
-            };
-            let bytes = bytes + last.encoded_len();
-            let Some(room) = reserved.take().or_else(|| self.window.try_reserve(bytes)) else {
-                drop((events, watch));
-                batcher = before;
-                self.window.drained().await;
-                reserved = Some(self.window.reserve(bytes).await);
-                watch = self.watch(WatchFrom::Position(position)).await?;
-                continue;
-            };
-            let response_of = move |events: Vec<Event>, fragment: bool| WatchResponse {
-                events,
-                fragment,
-                ..if fragment {
-                    WatchResponse::default()
-                } else {
-                    std::mem::take(&mut last)
-                }
-            };
-            self.outbox
-                .send(events, Event::from, response_of, usize::MAX, room)
-                .await;
+            self.resumption = (WatchFrom::Position(watch.position()), self.batcher.clone());
+            if let Some(batch) = self.batcher.next(watch).await? {
+                let bytes = batch.bytes + batch.last.encoded_len();
+                return Ok(Next::Changes(batch, bytes));
+            }
         }
+    }
+
+    async fn send(&mut self, Batch { events, mut last, .. }: Batch, room: Slot, outbox: &Outbox) {
+        let response_of = move |events: Vec<Event>, fragment: bool| WatchResponse {
+            events,
+            fragment,
+            ..if fragment {
+                WatchResponse::default()
+            } else {
+                std::mem::take(&mut last)
+            }
+        };
+        outbox
+            .send(events, Event::from, response_of, usize::MAX, room)
+            .await;
     }
 }
 

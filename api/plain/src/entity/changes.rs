@@ -1,4 +1,4 @@
-//! The changes of entities, in a stream each or many in one. A watch whose queue is full resumes later from its token.
+//! The changes of entities, in a stream each or many in one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,7 +10,7 @@ use client::entity::{Batch, Entity, EntityChanges, ResumeToken};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll};
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
-use godwit_budget::{Account, Reservation, Stage, Window};
+use godwit_budget::{Account, Reservation, Slot};
 use godwit_http::failure::Details;
 use godwit_http::grpc::Messages;
 use godwit_http::meter::admit_inner_watch;
@@ -28,6 +28,7 @@ use crate::proto::{
     EntityChangesCall, EntityChangesReply, EntityChangesRequest, EntityChangesResponse, EntityScanRequest,
     Event,
 };
+use crate::relay::{Next, Relay, Source};
 
 /// A token and the lengths of fields.
 const RESPONSE_BYTES: usize = 64;
@@ -37,13 +38,13 @@ const REPLIES_BYTES: usize = 64 << 10;
 const REPLIES_FIELD: u32 = 1;
 const RESPONSE_FIELD: u32 = 2;
 
-struct Relay {
+struct ChangesSource {
     entity: Entity,
     prefix: Bytes,
     /// A reset ends the changes, since a new copy has to come first.
     is_copied: bool,
-    window: Window,
-    outbox: Outbox,
+    /// Before the last batch, which may not have been sent.
+    position: Option<ResumeToken>,
 }
 
 impl Feed for EntityChangesRequest {
@@ -123,66 +124,65 @@ async fn watch(
     bytes_max: u64,
 ) -> Result<Messages, CallError> {
     let token = Some(&request.resume_token).filter(|token| !token.is_empty());
-    let from = token.map(|token| ResumeToken::from_bytes(token)).transpose()?;
-    let (outbox, responses) = Outbox::new();
-    let relay = Relay {
+    let position = token.map(|token| ResumeToken::from_bytes(token)).transpose()?;
+    let (relay, responses) = Relay::new(&call.account, bytes_max);
+    let mut source = ChangesSource {
         entity: call.entity(&request.entity)?,
         // A slice would keep the request's frame in memory.
         prefix: Bytes::copy_from_slice(&request.prefix),
         is_copied: request.from_start,
-        window: Window::new(call.account, Stage::Response, bytes_max),
-        outbox,
+        position,
     };
-    let changes = relay.entity.changes(relay.prefix.clone(), from).await?;
-    let created = EntityChangesResponse {
+    let changes = source.open().await?;
+    relay.announce(&EntityChangesResponse {
         created: opening == Opening::First,
         synced: opening == Opening::Later,
         resume_token: changes.resume_token().to_bytes(),
         ..EntityChangesResponse::default()
-    };
-    relay.outbox.push(&created, None);
-    tokio::spawn(async move { relay.outbox.fill(relay.forward(changes)).await });
+    });
+    relay.spawn(source, changes, None);
     Ok(responses)
 }
 
-impl Relay {
-    async fn forward(&self, mut changes: EntityChanges) -> Result<!, CallError> {
-        let mut reserved = None;
-        loop {
-            let sent = changes.resume_token();
-            let batch = changes.next().await?;
-            if batch.reset && self.is_copied {
-                let message = "changes of the entity were missed".to_owned();
-                return Err(WatchError::Compacted { message, oldest: 0 }.into());
-            }
-            let bytes = RESPONSE_BYTES + batch.changes.iter().map(change_bytes).sum::<usize>();
-            // What was reserved is for the batch that did not fit.
-            let Some(room) = reserved.take().or_else(|| self.window.try_reserve(bytes)) else {
-                drop((batch, changes));
-                self.window.drained().await;
-                reserved = Some(self.window.reserve(bytes).await);
-                changes = self.entity.changes(self.prefix.clone(), Some(sent)).await?;
-                continue;
-            };
-            let Batch {
-                reset, resume_token, ..
-            } = batch;
-            let response_of = move |events: Vec<Event>, fragment: bool| EntityChangesResponse {
-                created: false,
-                synced: false,
-                reset,
-                events,
-                resume_token: if fragment {
-                    Bytes::new()
-                } else {
-                    resume_token.to_bytes()
-                },
-                fragment,
-            };
-            self.outbox
-                .send(batch.changes, event_of, response_of, RESPONSE_EVENTS_MAX, room)
-                .await;
+impl Source for ChangesSource {
+    type Watch = EntityChanges;
+    type Batch = Batch;
+
+    async fn open(&mut self) -> Result<EntityChanges, CallError> {
+        Ok(self.entity.changes(self.prefix.clone(), self.position).await?)
+    }
+
+    async fn next(&mut self, changes: &mut EntityChanges) -> Result<Next<Batch>, CallError> {
+        self.position = Some(changes.resume_token());
+        let batch = changes.next().await?;
+        if batch.reset && self.is_copied {
+            let message = "changes of the entity were missed".to_owned();
+            return Err(WatchError::Compacted { message, oldest: 0 }.into());
         }
+        let bytes = RESPONSE_BYTES + batch.changes.iter().map(change_bytes).sum::<usize>();
+        Ok(match batch.changes.is_empty() && !batch.reset {
+            true => Next::Progress(batch, bytes),
+            false => Next::Changes(batch, bytes),
+        })
+    }
+
+    async fn send(&mut self, batch: Batch, room: Slot, outbox: &Outbox) {
+        let (reset, resume_token) = (batch.reset, batch.resume_token);
+        let response_of = move |events: Vec<Event>, fragment: bool| EntityChangesResponse {
+            created: false,
+            synced: false,
+            reset,
+            events,
+            resume_token: if fragment {
+                Bytes::new()
+            } else {
+                resume_token.to_bytes()
+            },
+            fragment,
+        };
+        outbox
+            .send(batch.changes, event_of, response_of, RESPONSE_EVENTS_MAX, room)
+            .await;
     }
 }
 

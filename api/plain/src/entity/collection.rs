@@ -1,11 +1,11 @@
-//! Scans and watches of a whole collection. A watch whose queue is full resumes later from its token.
+//! Scans and watches of a whole collection.
 
 use bytes::Bytes;
 use client::SnapshotToken;
 use client::entity::{Change, Collection, CollectionFrom, CollectionPage, CollectionWatch};
 use client::grpc::PageBudget;
 use futures_util::future::BoxFuture;
-use godwit_budget::{Stage, Window};
+use godwit_budget::{Slot, Stage};
 use godwit_http::grpc::Messages;
 use prost::Message;
 
@@ -21,9 +21,22 @@ use crate::proto::{
     CollectionEvent, CollectionGap, CollectionPair, CollectionScanRequest, CollectionScanResponse,
     CollectionWatchRequest, CollectionWatchResponse, event,
 };
+use crate::relay::{Next, Relay, Source};
 
 /// The memory for each pair of a large page while it is read: the pair, a marker and a locator.
 const READING_PAIR_BYTES: usize = 512;
+
+struct CollectionSource {
+    collection: Collection,
+    /// After the last batch that was sent.
+    position: CollectionFrom,
+}
+
+struct Batch {
+    changes: Vec<(String, Change)>,
+    token: Bytes,
+    gaps: Vec<CollectionGap>,
+}
 
 pub(crate) async fn scan(
     call: Call,
@@ -164,15 +177,15 @@ async fn watch(
     opening: Opening,
     bytes_max: u64,
 ) -> Result<Messages, CallError> {
-    let from = match request.position {
+    let position = match request.position {
         None => CollectionFrom::Now,
         Some(Position::ResumeToken(token)) => CollectionFrom::Token(token),
         Some(Position::Snapshot(token)) => CollectionFrom::Snapshot(parse(&token)?),
     };
+    let (relay, responses) = Relay::new(&call.account, bytes_max);
     let collection = call.client().collection(&request.collection)?;
-    let watch = collection.watch(from).await?;
-    let window = Window::new(call.account, Stage::Response, bytes_max);
-    let (outbox, responses) = Outbox::new();
+    let mut source = CollectionSource { collection, position };
+    let watch = source.open().await?;
     let created = CollectionWatchResponse {
         created: opening == Opening::First,
         synced: opening == Opening::Later,
@@ -180,53 +193,46 @@ async fn watch(
         lacking: lacking(&watch),
         ..CollectionWatchResponse::default()
     };
-    outbox.push(&created, None);
-    tokio::spawn(async move { outbox.fill(forward(&collection, watch, &window, &outbox)).await });
+    relay.announce(&created);
+    source.position = CollectionFrom::Token(created.resume_token);
+    relay.spawn(source, watch, None);
     Ok(responses)
 }
 
-async fn forward(
-    collection: &Collection,
-    mut watch: CollectionWatch,
-    window: &Window,
-    outbox: &Outbox,
-) -> Result<!, CallError> {
-    let (mut sent, mut reserved) = (watch.token(), None);
-    loop {
+impl Source for CollectionSource {
+    type Watch = CollectionWatch;
+    type Batch = Batch;
+
+    async fn open(&mut self) -> Result<CollectionWatch, CallError> {
+        Ok(self.collection.watch(self.position.clone()).await?)
+    }
+
+    async fn next(&mut self, watch: &mut CollectionWatch) -> Result<Next<Batch>, CallError> {
         let changes = watch.next().await?;
-        let is_progress = changes.is_empty();
-        let (token, gaps) = (watch.token(), lacking(&watch));
+        let (token, gaps) = (watch.token(), lacking(watch));
         let mut bytes = token.len() + gaps.iter().map(Message::encoded_len).sum::<usize>();
         for (id, change) in &changes {
             bytes += id.len() + change_bytes(change);
         }
-        // What was reserved is for the batch that did not fit.
-        match reserved
-            .take_if(|_| !is_progress)
-            .or_else(|| window.try_reserve(bytes))
-        {
-            Some(room) => {
-                sent = token.clone();
-                let response_of =
-                    move |events: Vec<CollectionEvent>, fragment: bool| CollectionWatchResponse {
-                        events,
-                        fragment,
-                        resume_token: if fragment { Bytes::new() } else { token.clone() },
-                        lacking: if fragment { Vec::new() } else { gaps.clone() },
-                        ..CollectionWatchResponse::default()
-                    };
-                outbox
-                    .send(changes, collection_event, response_of, usize::MAX, room)
-                    .await;
-            }
-            None if is_progress => {}
-            None => {
-                drop((changes, watch));
-                window.drained().await;
-                reserved = Some(window.reserve(bytes).await);
-                watch = collection.watch(CollectionFrom::Token(sent.clone())).await?;
-            }
-        }
+        let batch = Batch { changes, token, gaps };
+        Ok(match batch.changes.is_empty() {
+            true => Next::Progress(batch, bytes),
+            false => Next::Changes(batch, bytes),
+        })
+    }
+
+    async fn send(&mut self, Batch { changes, token, gaps }: Batch, room: Slot, outbox: &Outbox) {
+        self.position = CollectionFrom::Token(token.clone());
+        let response_of = move |events: Vec<CollectionEvent>, fragment: bool| CollectionWatchResponse {
+            events,
+            fragment,
+            resume_token: if fragment { Bytes::new() } else { token.clone() },
+            lacking: if fragment { Vec::new() } else { gaps.clone() },
+            ..CollectionWatchResponse::default()
+        };
+        outbox
+            .send(changes, collection_event, response_of, usize::MAX, room)
+            .await;
     }
 }
 

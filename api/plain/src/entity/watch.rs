@@ -1,9 +1,7 @@
-//! Watches of an entity. As for plain keys, a task moves updates into a queue that the memory budget sees.
-//! When that is full, the task ends the SDK's watch, and later starts again with the whole state. A state is read only
-//! once it has room.
+//! Watches of an entity. One that is opened again starts with the whole state, which is read only once it has room.
 
 use client::entity::{Change, Entity, EntityUpdate, EntityWatch, Pair};
-use godwit_budget::{Exhausted, Slot, Stage, Window};
+use godwit_budget::{Exhausted, Slot};
 use godwit_http::grpc::Messages;
 use tokio::time::timeout;
 use tonic::{Request, Status};
@@ -13,11 +11,14 @@ use crate::error::CallError;
 use crate::heartbeat::Heartbeat;
 use crate::outbox::{Outbox, RESPONSE_EVENTS_MAX};
 use crate::proto::{EntityRequest, EntityWatchResponse, Event, KeyValue, event};
+use crate::relay::{Next, Relay, Source};
 
 /// A state exists as it was read, and encoded.
 const COPIES: usize = 2;
 /// A token, an expiry and the lengths of fields.
 const EVENT_BYTES: usize = 64;
+
+struct StateSource(Entity);
 
 /// The encoded responses of a watch.
 pub(crate) async fn open(proxy: &Proxy, request: Request<EntityRequest>) -> Result<Messages, Status> {
@@ -33,38 +34,37 @@ pub(crate) async fn open(proxy: &Proxy, request: Request<EntityRequest>) -> Resu
 }
 
 async fn watch(call: Call, request: EntityRequest, bytes_max: u64) -> Result<Messages, CallError> {
-    let entity = call.entity(&request.entity)?;
-    let window = Window::new(call.account.clone(), Stage::Response, bytes_max);
-    let bytes = COPIES * entity.state_bytes().await?;
-    let room = timeout(call.time_left(), window.reserve(bytes)).await;
+    let (relay, responses) = Relay::new(&call.account, bytes_max);
+    let mut source = StateSource(call.entity(&request.entity)?);
+    let bytes = source.opening_bytes().await?.unwrap_or(0);
+    let room = timeout(call.time_left(), relay.reserve(bytes)).await;
     let room = room.or(Err(Exhausted))?;
-    let watch = entity.watch().await?;
-    let (outbox, responses) = Outbox::new();
-    tokio::spawn(async move { outbox.fill(forward(&entity, watch, room, &window, &outbox)).await });
+    let watch = source.open().await?;
+    relay.spawn(source, watch, Some(room));
     Ok(responses)
 }
 
-/// `room` is for the state with which `watch` begins.
-async fn forward(
-    entity: &Entity,
-    mut watch: EntityWatch,
-    room: Slot,
-    window: &Window,
-    outbox: &Outbox,
-) -> Result<!, CallError> {
-    let mut reserved = Some(room);
-    loop {
-        while let Some(update) = watch.next_or_lapse().await? {
-            let Some(room) = reserved.take().or_else(|| window.try_reserve(bytes_of(&update))) else {
-                break;
-            };
-            send(update, room, outbox).await;
-        }
-        drop(watch);
-        window.drained().await;
-        let bytes = COPIES * entity.state_bytes().await?;
-        reserved = Some(window.reserve(bytes).await);
-        watch = entity.watch().await?;
+impl Source for StateSource {
+    type Watch = EntityWatch;
+    type Batch = EntityUpdate;
+
+    async fn open(&mut self) -> Result<EntityWatch, CallError> {
+        Ok(self.0.watch().await?)
+    }
+
+    async fn opening_bytes(&mut self) -> Result<Option<usize>, CallError> {
+        Ok(Some(COPIES * self.0.state_bytes().await?))
+    }
+
+    async fn next(&mut self, watch: &mut EntityWatch) -> Result<Next<EntityUpdate>, CallError> {
+        Ok(watch.next_or_lapse().await?.map_or(Next::Lapse, |update| {
+            let bytes = bytes_of(&update);
+            Next::Changes(update, bytes)
+        }))
+    }
+
+    async fn send(&mut self, update: EntityUpdate, room: Slot, outbox: &Outbox) {
+        send(update, room, outbox).await;
     }
 }
 
