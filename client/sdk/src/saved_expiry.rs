@@ -103,7 +103,7 @@ impl Client {
     }
 
     /// The cluster's Unix time, or this machine's if no host has reported that.
-    pub(crate) fn cluster_unix_ms(&self) -> u64 {
+    fn cluster_unix_ms(&self) -> u64 {
         let clock = &self.config().clock;
         match self.cluster.clock.0.load(Relaxed) {
             0 => clock.unix_ms(),

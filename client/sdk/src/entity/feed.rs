@@ -1,14 +1,13 @@
 //! Watching a whole collection: one watch of its slots and one of its directory, which [`Reorder`] combines.
 //!
 //! Both must start where no transaction is half seen, so a new watch starts from a snapshot. Both go on without the shards
-//! that are unavailable. A watch that begins meanwhile starts from a cut of the others, and in the lost shards from a time.
-//! Once those are back, it takes a snapshot, at which [`Reorder::align`] drops what its start divided.
+//! that are unavailable. A watch that begins meanwhile starts from a cut of the others. Only a clock could say where the
+//! lost shards stood at that moment, so it ends as compacted when one of them is back.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, select, try_join};
-use tokio::task::JoinSet;
 
 use super::feed_token::FeedToken;
 use super::layout;
@@ -16,9 +15,10 @@ use super::reorder::Reorder;
 use super::{Change, Collection, EntityError, Gap};
 use crate::seam::within;
 use crate::txn::{Keeper, between};
-use crate::watch::Needs;
+use crate::watch::{Needs, common};
 use crate::{
     Event, KeyRange, ReadError, SnapshotToken, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition,
+    seeded_bug,
 };
 
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -32,8 +32,8 @@ const PROBE_DELAY: Duration = Duration::from_millis(300);
 /// Where a watch of a collection begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CollectionFrom {
-    /// With the changes after the call. It takes a snapshot, of the available shards if some are not. The others start
-    /// from a time on their own clocks, and may add a few earlier changes.
+    /// With the changes after the call. It takes a snapshot, of the available shards if some are not. The watch then
+    /// has no position in the others, and ends with [`WatchError::Compacted`] when one of them is back.
     Now,
     /// With exactly the changes that this [`Collection::snapshot`] lacks.
     Snapshot(SnapshotToken),
@@ -56,7 +56,7 @@ pub struct CollectionWatch {
     outage: Outage,
 }
 
-/// What a watch lacks, and how far it is with recovering.
+/// What a watch lacks.
 #[derive(Default)]
 struct Outage {
     ranges: Vec<KeyRange>,
@@ -65,11 +65,8 @@ struct Outage {
     has_old_events: bool,
     /// When the revisions of held events are kept next.
     keep_at: Duration,
-    /// When the first watch began, if it has unaligned ranges.
-    since_ms: u64,
-    taking: JoinSet<Result<SnapshotToken, EntityError>>,
-    /// The snapshot at which they will be aligned.
-    target: Option<WatchPosition>,
+    /// What was unavailable when the first watch began.
+    unstarted: Vec<KeyRange>,
 }
 
 /// Counts a wait when it ends, also if the caller has given it up.
@@ -89,8 +86,8 @@ impl Collection {
     /// Watches the keys of all entities. Each entity's changes arrive once and in order, and a move is no change.
     /// Destroying an entity deletes each of its keys. There is no order between entities.
     ///
-    /// It begins and goes on while some shards are unavailable, and catches up on them later. See
-    /// [`CollectionWatch::lacking`].
+    /// It goes on and resumes while some shards are unavailable, and catches up on them later. See
+    /// [`CollectionWatch::lacking`], and [`CollectionFrom::Now`] for a watch that begins meanwhile.
     pub fn watch(&self, from: CollectionFrom) -> BoxFuture<'_, Result<CollectionWatch, EntityError>> {
         Box::pin(async move {
             let client = &self.client;
@@ -102,35 +99,34 @@ impl Collection {
                     EntityError::invalid("the token does not come from a watch of a collection")
                 })?,
             };
-            let watch = |prefix: Bytes, position, previous, needs| {
+            let watched = [
+                format!("{}/at/", self.name).into(),
+                layout::locator_prefix(&self.name),
+            ];
+            let watched = watched.map(KeyRange::prefix);
+            let mut unstarted = start.unstarted.clone();
+            unstarted.retain(|lost| watched.iter().any(|keys| common(keys, lost).is_some()));
+            let watch = |index: usize, position, previous, needs| {
                 let from = WatchFrom::Position(position);
-                let watch = Watch::new(
-                    &client.cluster,
-                    KeyRange::prefix(prefix),
-                    WatchOptions { from, previous },
-                )?;
-                let watch = watch.needing(needs).since(&start.unaligned, start.since_ms);
+                let options = WatchOptions { from, previous };
+                let watch = Watch::new(&client.cluster, watched[index].clone(), options)?;
+                let watch = watch.needing(needs).without_position_in(&unstarted);
                 Ok::<_, WatchError>(watch.begin(client.deadline()))
             };
             let [slots, directory] = start.starts();
             let watches = try_join(
-                watch(format!("{}/at/", self.name).into(), slots, false, Needs::Any)?,
-                watch(
-                    layout::locator_prefix(&self.name),
-                    directory,
-                    true,
-                    Needs::Nothing,
-                )?,
+                watch(0, slots, false, Needs::Any)?,
+                watch(1, directory, true, Needs::Nothing)?,
             );
             let mut watch = CollectionWatch {
                 collection: self.clone(),
                 watches: watches.await?.into(),
-                reorder: Reorder::resumed(start.unaligned.clone(), &start.steps),
+                reorder: Reorder::resumed(&start.steps),
                 turn: 0,
                 waited: Duration::ZERO,
                 outage: Outage {
                     has_old_events: !start.steps.is_empty(),
-                    since_ms: start.since_ms,
+                    unstarted,
                     ..Outage::default()
                 },
                 replay: Some(start).filter(|it| !it.held.is_empty()),
@@ -148,7 +144,7 @@ impl Collection {
             Either::Right((None, token)) => return Ok(FeedToken::at(client.position_of(&token.await?)?)),
             Either::Right((Some(lost), _)) => lost,
         };
-        let (since_ms, keys) = (client.cluster_unix_ms(), self.keys());
+        let keys = self.keys();
         // A shard outside the collection may be lost too, with the outcome of a transaction that has locks here.
         let mut left_out = lost.clone();
         left_out.extend([
@@ -160,8 +156,7 @@ impl Collection {
             cut => cut?,
         };
         Ok(FeedToken {
-            unaligned: lost,
-            since_ms,
+            unstarted: lost,
             ..FeedToken::at(WatchPosition::of(cut.pieces()))
         })
     }
@@ -189,6 +184,7 @@ impl CollectionWatch {
     pub fn next(&mut self) -> BoxFuture<'_, Result<Vec<(String, Change)>, EntityError>> {
         Box::pin(async move {
             loop {
+                self.check_unstarted()?;
                 self.check_held()?;
                 self.keep_held();
                 let received = self.receive().await?;
@@ -196,7 +192,6 @@ impl CollectionWatch {
                 if let Some((index, events)) = received {
                     self.take(index, events);
                 }
-                self.align();
                 let (has_changed, changes) = (self.note_lacking(), self.reorder.take_ready());
                 if is_news || has_changed || !changes.is_empty() {
                     return Ok(changes);
@@ -227,8 +222,7 @@ impl CollectionWatch {
             seen: self.watches.each_ref().map(Watch::position),
             held,
             steps,
-            unaligned: self.reorder.unaligned().to_vec(),
-            since_ms: self.outage.since_ms,
+            unstarted: self.outage.unstarted.clone(),
         };
         if let Some(replay) = &self.replay {
             token.add_rest_of(replay);
@@ -237,6 +231,9 @@ impl CollectionWatch {
     }
 
     fn take(&mut self, index: usize, mut events: Vec<Event>) {
+        // They follow a gap, which the next check reports.
+        let unstarted = &self.outage.unstarted;
+        events.retain(|event| !unstarted.iter().any(|range| range.contains(&event.pair.key)));
         if let Some(replay) = &self.replay {
             events.retain(|event| replay.is_owed(index, event));
         }
@@ -249,7 +246,7 @@ impl CollectionWatch {
     /// Returns whether the gaps have changed.
     fn note_lacking(&mut self) -> bool {
         let (Collection { client, name }, outage) = (&self.collection, &mut self.outage);
-        let mut ranges = self.reorder.unaligned().to_vec();
+        let mut ranges = outage.unstarted.clone();
         ranges.extend(self.watches.iter().flat_map(Watch::lacking));
         outage.has_old_events = !ranges.is_empty() || outage.has_old_events && !self.reorder.is_empty();
         if ranges == outage.ranges {
@@ -270,31 +267,6 @@ impl CollectionWatch {
         if !self.outage.ranges.is_empty() && now >= self.outage.keep_at {
             self.outage.keep_at = now + CHECK_INTERVAL;
             Keeper::keep_changes(client, self.state().held.into_iter());
-        }
-    }
-
-    /// Takes a snapshot once nothing is unavailable, and aligns the events once both watches have reached it.
-    fn align(&mut self) {
-        let (outage, watches) = (&mut self.outage, &mut self.watches);
-        if self.reorder.unaligned().is_empty() {
-            return;
-        }
-        if let Some(Ok(Ok(token))) = outage.taking.try_join_next()
-            && let Ok(target) = self.collection.client.position_of(&token)
-        {
-            watches.iter_mut().for_each(|watch| watch.hurry_to(&target));
-            outage.target = Some(target);
-        }
-        match &outage.target {
-            Some(target) if watches.iter().all(|watch| watch.has_reached(target)) => {
-                self.reorder.align(target, self.waited);
-                outage.since_ms = 0;
-            }
-            None if outage.taking.is_empty() && watches.iter().all(|watch| watch.lacking().is_empty()) => {
-                let collection = self.collection.clone();
-                outage.taking.spawn(async move { collection.snapshot().await });
-            }
-            _ => {}
         }
     }
 
@@ -319,6 +291,20 @@ impl CollectionWatch {
             Ok(Either::Left((update, _))) => Some((self.turn, update?.events)),
             Ok(Either::Right((update, _))) => Some((self.turn ^ 1, update?.events)),
             Err(_) => None,
+        })
+    }
+
+    fn check_unstarted(&self) -> Result<(), WatchError> {
+        let has_returned = |watch: &Watch| watch.has_begun_in(&self.outage.unstarted);
+        // Seeded bug B172: a watch that began in an outage goes on when the lost shards are back.
+        if !self.watches.iter().any(has_returned) || seeded_bug::is_on("B172") {
+            return Ok(());
+        }
+        let message =
+            "a shard that was unavailable when the watch began is back, and may have had changes since";
+        Err(WatchError::Compacted {
+            message: message.to_owned(),
+            oldest: 0,
         })
     }
 

@@ -20,9 +20,8 @@ pub(super) struct FeedToken {
     pub(super) seen: [WatchPosition; 2],
     pub(super) held: BTreeMap<Bytes, u64>,
     pub(super) steps: Vec<Step>,
-    /// What was unavailable when the first watch began, at the Unix time `since_ms`.
-    pub(super) unaligned: Vec<KeyRange>,
-    pub(super) since_ms: u64,
+    /// What was unavailable when the first watch began, and so has no position.
+    pub(super) unstarted: Vec<KeyRange>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -40,10 +39,9 @@ struct Encoded {
     partial_slots: Bytes,
     #[prost(message, repeated, tag = "6")]
     steps: Vec<Step>,
+    /// Tag 8 is reserved: tokens of release 0.6 have a time there.
     #[prost(message, repeated, tag = "7")]
-    unaligned: Vec<KeyRun>,
-    #[prost(uint64, tag = "8")]
-    since_ms: u64,
+    unstarted: Vec<KeyRun>,
 }
 
 impl FeedToken {
@@ -53,16 +51,15 @@ impl FeedToken {
             seen: [position.clone(), position],
             held: BTreeMap::new(),
             steps: Vec::new(),
-            unaligned: Vec::new(),
-            since_ms: 0,
+            unstarted: Vec::new(),
         }
     }
 
     pub(super) fn encode(self) -> Bytes {
         let [slots, directory] = self.seen.map(|it| it.to_bytes());
         let (held_keys, held_revisions) = self.held.into_iter().unzip();
-        let unaligned = self
-            .unaligned
+        let unstarted = self
+            .unstarted
             .into_iter()
             .map(|KeyRange { start, end }| KeyRun { start, end });
         let mut encoded = Encoded {
@@ -72,10 +69,9 @@ impl FeedToken {
             held_revisions,
             partial_slots: Bytes::new(),
             steps: self.steps,
-            unaligned: unaligned.collect(),
-            since_ms: self.since_ms,
+            unstarted: unstarted.collect(),
         };
-        if !encoded.steps.is_empty() || !encoded.unaligned.is_empty() {
+        if !encoded.steps.is_empty() || !encoded.unstarted.is_empty() {
             encoded.partial_slots = std::mem::take(&mut encoded.slots);
         }
         encoded.encode_to_vec().into()
@@ -85,8 +81,8 @@ impl FeedToken {
         let decoded = Encoded::decode(token).ok()?;
         let slots = decoded.slots.max(decoded.partial_slots);
         let [slots, directory] = [slots, decoded.directory].map(|it| WatchPosition::from_bytes(&it));
-        let unaligned = decoded
-            .unaligned
+        let unstarted = decoded
+            .unstarted
             .into_iter()
             .map(|KeyRun { start, end }| KeyRange { start, end });
         Some(Self {
@@ -97,8 +93,7 @@ impl FeedToken {
                 .zip(decoded.held_revisions)
                 .collect(),
             steps: decoded.steps,
-            unaligned: unaligned.collect(),
-            since_ms: decoded.since_ms,
+            unstarted: unstarted.collect(),
         })
     }
 

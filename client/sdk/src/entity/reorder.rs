@@ -16,7 +16,7 @@ use super::Change;
 use super::layout::{self, KeyKind, Locator, State, marker_of};
 use super::stay::change;
 use crate::txn::bytes_of;
-use crate::{Event, KeyRange, seeded_bug};
+use crate::{Event, seeded_bug};
 pub(super) use outage::Step;
 
 /// The entities whose events wait, and the changes that are in order.
@@ -27,8 +27,6 @@ pub(super) struct Reorder {
     /// Of both.
     bytes: usize,
     ready_bytes: usize,
-    /// Their events wait for [`Reorder::align`], and so do all others of the same entities.
-    unaligned: Vec<KeyRange>,
 }
 
 #[derive(Default)]
@@ -98,9 +96,7 @@ impl Reorder {
     }
 
     fn settle(&mut self, id: String, mut waiting: Waiting, now: Duration) {
-        if !waiting.lies_in(&self.unaligned) {
-            self.advance(&id, &mut waiting, now);
-        }
+        self.advance(&id, &mut waiting, now);
         if !waiting.locator.is_empty() || !waiting.slots.is_empty() {
             self.waiting.insert(id, waiting);
         }
@@ -168,12 +164,6 @@ impl Waiting {
             .values()
             .filter_map(|queue| Some(queue.front()?.place()));
         slots.chain(self.locator.front().map(|it| (it.key.clone(), it.revision)))
-    }
-
-    fn lies_in(&self, ranges: &[KeyRange]) -> bool {
-        ranges
-            .iter()
-            .any(|range| self.firsts().any(|(key, _)| range.contains(&key)))
     }
 
     /// The slots that the entity leaves and enters in the next transition, once both have reported that.
@@ -312,84 +302,6 @@ mod tests {
         match change {
             Change::Put(pair) => pair.value[0],
             Change::Delete(_) => 0,
-        }
-    }
-
-    /// The available streams start from one cut. Each lost one starts at some earlier revision, and comes late.
-    #[test]
-    fn a_start_in_an_outage_gives_an_unbroken_end_of_the_history() {
-        let everything = crate::WatchPosition::of(vec![(KeyRange::all(), u64::MAX)]);
-        for seed in 0..3_000 {
-            let mut below = drawing(seed);
-            let (mut history, mut place) = (History::default(), None);
-            let (mut cut, mut before_cut) = (0, 0);
-            for value in 1..20 {
-                let to =
-                    [place, place, Some(below(3) as u32), Some(below(3) as u32), None][below(5) as usize];
-                history.change("x", std::mem::replace(&mut place, to), to, value);
-                if value == 12 {
-                    (cut, before_cut) = (history.revision, history.expected["x"].len());
-                }
-            }
-            let (lost, available): (Vec<usize>, Vec<usize>) = (0..4).partition(|_| below(2) == 0);
-            let range_of = |stream: &usize| match *stream {
-                DIRECTORY => KeyRange::prefix(layout::locator_prefix("u")),
-                slot => KeyRange::prefix(layout::slot_prefix("u", slot as u32)),
-            };
-            let mut reorder = Reorder::resumed(lost.iter().map(range_of).collect(), &[]);
-            let starts = available.iter().map(|stream| (*stream, cut));
-            for (stream, start) in starts.chain(lost.iter().map(|stream| (*stream, below(cut + 1)))) {
-                let events = history.streams[stream].drain(..).flatten();
-                let events = events.filter(|event| event.pair.mod_revision > start);
-                reorder.push(events.collect(), Duration::ZERO);
-            }
-            reorder.align(&everything, Duration::ZERO);
-            let found = Vec::from_iter(reorder.take_ready().iter().map(|(_, change)| value_of(change)));
-            let all = &history.expected["x"];
-            assert!(
-                all.ends_with(&found) && found.ends_with(&all[before_cut..]),
-                "seed {seed}: {found:?} of {all:?}, which has {before_cut} before the cut"
-            );
-            assert!(reorder.is_empty() && reorder.bytes() == 0, "seed {seed}");
-        }
-    }
-
-    #[test]
-    fn a_start_that_divides_moves_is_aligned() {
-        let everything = crate::WatchPosition::of(vec![(KeyRange::all(), u64::MAX)]);
-        // Each stream has missed none or some of its events before the last two moves.
-        for missed in 0..27_usize {
-            let mut history = History::default();
-            let places = [
-                None,
-                Some(0),
-                Some(1),
-                Some(0),
-                Some(0),
-                Some(1),
-                Some(1),
-                Some(2),
-                Some(2),
-            ];
-            for (value, pair) in (1..).zip(places.windows(2)) {
-                history.change("x", pair[0], pair[1], value);
-            }
-            let mut reorder = Reorder::resumed(vec![KeyRange::all()], &[]);
-            for (digit, stream) in [(0, 0), (1, 1), (2, DIRECTORY)] {
-                let events = history.streams[stream]
-                    .drain(..)
-                    .skip(missed / 3_usize.pow(digit) % 3);
-                reorder.push(events.flatten().collect(), Duration::ZERO);
-            }
-            reorder.push(history.streams[2].drain(..).flatten().collect(), Duration::ZERO);
-            assert!(reorder.take_ready().is_empty());
-            reorder.align(&everything, Duration::ZERO);
-            let values = Vec::from_iter(reorder.take_ready().iter().map(|(_, change)| value_of(change)));
-            assert!(
-                values == [4, 6, 8] || values == [1, 4, 6, 8],
-                "{missed}: {values:?}"
-            );
-            assert!(reorder.is_empty() && reorder.bytes() == 0, "{missed}");
         }
     }
 

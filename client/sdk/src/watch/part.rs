@@ -14,8 +14,6 @@ pub(super) struct Part {
     pub(super) shard_id: u64,
     /// Told up to here; `None`: it begins with what comes.
     pub(super) after: Option<u64>,
-    /// Without `after`, it begins with the changes since this Unix time instead.
-    pub(super) since_ms: Option<u64>,
     /// When it began to fail, on the client's clock.
     pub(super) down_since: Option<Duration>,
     /// Later changes wait for the next consistent point.
@@ -69,7 +67,6 @@ impl Part {
             range,
             shard_id: 0,
             after,
-            since_ms: None,
             down_since: None,
             ceiling: u64::MAX,
             state: State::Waiting {
@@ -90,7 +87,6 @@ impl Part {
             end: std::mem::replace(&mut self.range.end, at.clone()),
         };
         Self {
-            since_ms: self.since_ms,
             down_since: self.down_since,
             ceiling: self.ceiling,
             ..Self::new(rest, self.after, backoff)

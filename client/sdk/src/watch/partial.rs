@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::options::WatchPosition;
 use super::part::Part;
 use super::running::Watch;
 use crate::KeyRange;
@@ -24,14 +23,21 @@ impl Watch {
         self
     }
 
-    /// Lets the parts at revision 0 in these ranges begin at a Unix time. Their shards were unavailable then.
-    pub(crate) fn since(mut self, ranges: &[KeyRange], unix_ms: u64) -> Self {
-        for part in self.parts.values_mut().filter(|part| part.after == Some(0)) {
-            if ranges.iter().any(|range| range.contains(&part.range.start)) {
-                (part.after, part.since_ms, part.down_since) = (None, Some(unix_ms), Some(Duration::ZERO));
-            }
+    /// Counts these ranges as lacking from the start. Their parts have no position, so they begin at the present.
+    pub(crate) fn without_position_in(mut self, ranges: &[KeyRange]) -> Self {
+        for part in self.parts.values_mut().filter(|part| part.lies_in(ranges)) {
+            (part.after, part.down_since) = (None, Some(Duration::ZERO));
         }
         self
+    }
+
+    /// Whether a host serves any of these ranges.
+    pub(crate) fn has_begun_in(&self, ranges: &[KeyRange]) -> bool {
+        !ranges.is_empty()
+            && self
+                .parts
+                .values()
+                .any(|part| part.has_begun() && part.lies_in(ranges))
     }
 
     /// The keys whose shards are unavailable, in order.
@@ -39,22 +45,6 @@ impl Watch {
         let now = self.now();
         let parts = self.parts.values().filter(|part| self.is_lacking(part, now));
         parts.map(|part| part.range.clone()).collect()
-    }
-
-    /// Whether it has handed out everything up to a position, which may have more keys.
-    pub(crate) fn has_reached(&self, target: &WatchPosition) -> bool {
-        let position = self.position();
-        let is_reached = |part: &Part| position.revision_of(&part.range.start) >= part.highest_in(target);
-        self.parts.values().all(is_reached)
-    }
-
-    /// Restarts the parts that are behind. A running one would learn of other keys' revisions only after seconds.
-    pub(crate) fn hurry_to(&mut self, target: &WatchPosition) {
-        for part in self.parts.values_mut() {
-            if part.has_begun() && part.after < part.highest_in(target) {
-                part.restart();
-            }
-        }
     }
 
     fn is_lacking(&self, part: &Part, now: Duration) -> bool {
@@ -79,11 +69,7 @@ impl Watch {
 }
 
 impl Part {
-    fn highest_in(&self, position: &WatchPosition) -> Option<u64> {
-        position
-            .within(&self.range)?
-            .into_iter()
-            .map(|(_, revision)| revision)
-            .max()
+    fn lies_in(&self, ranges: &[KeyRange]) -> bool {
+        ranges.iter().any(|range| range.contains(&self.range.start))
     }
 }

@@ -420,12 +420,7 @@ impl Watch {
             end: part.range.end.clone(),
             previous: self.with_previous,
             skip_to: self.skip_to.clone(),
-            from: Some(
-                part.after
-                    .map(From::After)
-                    .or(part.since_ms.map(From::SinceMs))
-                    .unwrap_or(From::Now(true)),
-            ),
+            from: Some(part.after.map_or(From::Now(true), From::After)),
         };
         let id = stream.start(call, listener)?;
         self.attempts.retain(|_, first| first != start);

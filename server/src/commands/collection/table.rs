@@ -57,7 +57,7 @@ fn advise(error: &EntityError) {
         error
     {
         notice(
-            "this position is older than the retention period or a restore; scan again with --print-snapshot",
+            "this position is older than the retention period or a restore, or from an outage; scan again with --print-snapshot",
         );
     }
 }

@@ -22,10 +22,10 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 "#;
 const HOUR_S: i64 = 3_600;
 
-struct Shifter(tempfile::TempDir);
+pub(crate) struct Shifter(tempfile::TempDir);
 
 impl Shifter {
-    fn compile() -> Self {
+    pub(crate) fn compile() -> Self {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("shift.c"), SHIFTING_LIBRARY).unwrap();
         let compiled = Command::new("cc")
@@ -37,7 +37,7 @@ impl Shifter {
     }
 
     /// A prefix for a command line.
-    fn by(&self, seconds: i64) -> String {
+    pub(crate) fn by(&self, seconds: i64) -> String {
         format!(
             "env LD_PRELOAD={}/shift.so SHIFT={seconds}",
             self.0.path().display()

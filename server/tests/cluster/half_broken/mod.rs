@@ -1,6 +1,6 @@
 //! A host that is up, but cannot do its part, does no harm and is named.
 
-mod clocks;
+pub(crate) mod clocks;
 mod connections;
 mod degraded;
 mod waits;

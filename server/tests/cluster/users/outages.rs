@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use client::entity::{Change, Collection, CollectionFrom, CollectionWatch};
+use client::entity::{Change, Collection, CollectionFrom, CollectionWatch, EntityError};
 use client::proto::InitRequest;
-use client::{Client, ReadError};
+use client::{Client, ReadError, WatchError};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::support::REGIONS;
 use crate::collections::create;
 use crate::command_line::Shell;
+use crate::half_broken::clocks::Shifter;
 use crate::harness::{Cluster, PATIENCE, eventually};
 
 /// The values that a watch has reported, by entity.
@@ -112,6 +113,14 @@ async fn three_lone_regions() -> (Cluster, Client, usize) {
     (cluster, client, 1 + usize::from(has_directory))
 }
 
+async fn token_of_new_watch(users: &Collection) -> Bytes {
+    eventually("a watch begins", || async {
+        let watch = users.watch(CollectionFrom::Now).await;
+        watch.map(|it| it.token()).map_err(|error| error.to_string())
+    })
+    .await
+}
+
 /// Changes `stays` until what it had at first has expired, and returns its last value.
 async fn outlast_retention(client: &Client) -> String {
     let (key, stays) = ("users/at/000/stays\0k", client.entity("users", "stays").unwrap());
@@ -173,6 +182,8 @@ async fn a_watch_goes_on_begins_and_resumes_without_a_region_and_catches_up() {
     assert!(!followers[0].values.contains_key("comes"));
     assert_eq!(followers[1].values["comes"], ["during"]);
 
+    // The other one has no position in the lost slot, so it ends when that returns.
+    followers.truncate(1);
     let returning = async {
         cluster.hosts[lost].start("");
         for entity in [&stuck, &comes, &goes] {
@@ -180,23 +191,45 @@ async fn a_watch_goes_on_begins_and_resumes_without_a_region_and_catches_up() {
         }
     };
     resume_after(&mut followers, &users, returning).await;
-    let histories = [
-        ["before after", "before arrived during after", "before after"],
-        ["after", "during after", "after"],
-    ];
-    let catching_up = followers
-        .iter_mut()
-        .zip(histories)
-        .map(async |(follower, histories)| {
-            for (id, history) in ["stuck", "comes", "goes"].into_iter().zip(histories) {
-                follower.until(id, "after").await;
-                assert_eq!(follower.values[id], Vec::from_iter(history.split(' ')), "{id}");
-            }
-            while !follower.lacking().is_empty() {
-                follower.read().await;
-            }
-        });
-    join_all(catching_up).await;
+    let follower = &mut followers[0];
+    for (id, history) in [
+        ("stuck", "before after"),
+        ("comes", "before arrived during after"),
+        ("goes", "before after"),
+    ] {
+        follower.until(id, "after").await;
+        assert_eq!(follower.values[id], Vec::from_iter(history.split(' ')), "{id}");
+    }
+    while !follower.lacking().is_empty() {
+        follower.read().await;
+    }
+}
+
+/// The returning host dates the change before the watch's start.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_began_in_an_outage_is_told_to_start_again_whatever_the_clocks_show() {
+    let (mut cluster, client, lost) = three_lone_regions().await;
+    let users = client.collection("users").unwrap();
+    let ann = users.entity("ann").unwrap();
+    ann.put("k", "before").await.unwrap();
+    ann.pin(Some(REGIONS[lost])).await.unwrap();
+    client.flush().await;
+    cluster.hosts[lost].kill();
+    let token = token_of_new_watch(&users).await;
+
+    let shifter = Shifter::compile();
+    cluster.hosts[lost].wrap(&format!("exec {}", shifter.by(-3_600)));
+    cluster.hosts[lost].start("");
+    ann.put("k", "after").await.unwrap();
+    let ending = async {
+        let mut watch = users.watch(CollectionFrom::Token(token)).await?;
+        while watch.next().await?.is_empty() {}
+        Ok::<(), EntityError>(())
+    };
+    let ended = timeout(PATIENCE, ending).await;
+    let ended = ended.expect("the watch has missed the change in silence");
+    let is_told = matches!(&ended, Err(EntityError::Watch(WatchError::Compacted { .. })));
+    assert!(is_told, "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -204,11 +237,7 @@ async fn the_command_line_names_the_lost_region() {
     let (mut cluster, client, lost) = three_lone_regions().await;
     let users = client.collection("users").unwrap();
     cluster.hosts[lost].kill();
-    let token = eventually("a watch begins", || async {
-        let watch = users.watch(CollectionFrom::Now).await;
-        watch.map(|it| it.token()).map_err(|error| error.to_string())
-    })
-    .await;
+    let token = token_of_new_watch(&users).await;
     users.entity("ann").unwrap().put("k", "v").await.unwrap();
     let token = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, token);
     let (sh, region) = (Shell::new(&cluster.addresses()[..1]), REGIONS[lost]);

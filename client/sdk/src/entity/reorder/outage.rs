@@ -1,15 +1,14 @@
-//! What an outage adds to the ordering: moves that stay half seen for long, and a start that is no snapshot.
+//! What an outage adds to the ordering: moves that stay half seen for long, which tokens carry.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Edge, Origin, Reorder, Revision, Transition, Waiting};
+use super::{Edge, Origin, Reorder, Revision, Transition};
 use crate::entity::layout::{self, KeyKind};
 use crate::proto::KeyValue;
-use crate::{Event, KeyRange, WatchPosition, seeded_bug};
+use crate::{Event, seeded_bug};
 
 /// A held event that needs no values: a locator's transition, or a slot's half of a move.
 #[derive(Clone, PartialEq, Message)]
@@ -29,11 +28,8 @@ pub(in crate::entity) struct Step {
 }
 
 impl Reorder {
-    pub(in crate::entity) fn resumed(unaligned: Vec<KeyRange>, steps: &[Step]) -> Self {
-        let mut reorder = Self {
-            unaligned,
-            ..Self::default()
-        };
+    pub(in crate::entity) fn resumed(steps: &[Step]) -> Self {
+        let mut reorder = Self::default();
         for step in steps {
             let Some(stored) = layout::parse(&step.key) else {
                 continue;
@@ -52,10 +48,6 @@ impl Reorder {
         reorder
     }
 
-    pub(in crate::entity) fn unaligned(&self) -> &[KeyRange] {
-        &self.unaligned
-    }
-
     /// Like [`Self::held`], without the events that the steps stand for.
     pub(in crate::entity) fn held_beside_steps(&self) -> (BTreeMap<Bytes, u64>, Vec<Step>) {
         let (mut held, mut steps) = (BTreeMap::new(), Vec::new());
@@ -63,7 +55,6 @@ impl Reorder {
             steps.extend(waiting.locator.iter().map(Step::of));
             let is_move = |it: &&Transition| it.from != Origin::Absent && it.to.is_some();
             let next_move = waiting.locator.front().filter(is_move);
-            let next_move = next_move.filter(|_| !waiting.lies_in(&self.unaligned));
             for (slot, queue) in &waiting.slots {
                 let half = queue
                     .front()
@@ -79,79 +70,6 @@ impl Reorder {
             }
         }
         (held, steps)
-    }
-
-    /// Drops what the start has divided. All events up to `snapshot` must have come.
-    pub(in crate::entity) fn align(&mut self, snapshot: &WatchPosition, now: Duration) {
-        self.unaligned.clear();
-        for (id, mut waiting) in std::mem::take(&mut self.waiting) {
-            // Seeded bug B172: a watch that began in an outage is not aligned.
-            if !seeded_bug::is_on("B172") {
-                self.bytes -= waiting.align(snapshot);
-            }
-            waiting.since = now;
-            self.settle(id, waiting, now);
-        }
-    }
-}
-
-impl Waiting {
-    /// Begins after the last transition of which some part lay before the start. Returns the bytes that it has dropped.
-    ///
-    /// No transition is half seen at a snapshot, so edges and transitions are paired backwards from there. Earlier changes
-    /// must go too: the changes between them and the start may never come, and later ones may have been handed out.
-    fn align(&mut self, snapshot: &WatchPosition) -> usize {
-        let is_included = |key: &[u8], revision| Some(revision) <= snapshot.revision_of(key);
-        let mut unpaired = BTreeMap::from_iter(self.slots.iter().map(|(slot, queue)| {
-            let included = queue.iter().take_while(|it| {
-                let (marker, revision) = it.place();
-                is_included(&marker, revision)
-            });
-            (*slot, included.filter(|it| it.edge().is_some()).count())
-        }));
-        let included = self
-            .locator
-            .iter()
-            .take_while(|it| is_included(&it.key, it.revision));
-        let mut transitions = self.slots_of(included);
-        while let Some(slots) =
-            transitions.pop_if(|slots| slots.iter().all(|slot| unpaired.get(slot) > Some(&0)))
-        {
-            for slot in slots {
-                unpaired.entry(slot).and_modify(|edges| *edges -= 1);
-            }
-        }
-        self.locator.drain(..transitions.len());
-        let mut bytes = 0;
-        for (queue, mut edges) in self.slots.values_mut().zip(unpaired.into_values()) {
-            while edges > 0
-                && let Some(dropped) = queue.pop_front()
-            {
-                edges -= usize::from(dropped.edge().is_some());
-                bytes += dropped.bytes();
-            }
-        }
-        bytes
-    }
-
-    /// For each of the first transitions, the slots in which it is an edge.
-    fn slots_of<'a>(&self, transitions: impl Iterator<Item = &'a Transition>) -> Vec<Vec<u32>> {
-        let begins_with_departure =
-            |queue: &VecDeque<Revision>| queue.iter().find_map(Revision::edge) == Some(Edge::Departure);
-        let mut place = self
-            .slots
-            .iter()
-            .find(|(_, queue)| begins_with_departure(queue))
-            .map(|(slot, _)| *slot);
-        Vec::from_iter(transitions.map(|transition| {
-            let from = match transition.from {
-                Origin::Absent => None,
-                Origin::Slot(slot) => Some(slot),
-                Origin::Omitted => place,
-            };
-            place = transition.to;
-            Vec::from_iter(from.into_iter().chain(transition.to))
-        }))
     }
 }
 
