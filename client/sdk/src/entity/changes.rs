@@ -221,13 +221,21 @@ impl Reader {
     /// Goes to the next stay, and returns the changes on the way.
     async fn follow(&mut self, position: Position, end: End) -> Result<Vec<Change>, EntityError> {
         let after = self.entity.position_after(position.slot, end.revision).await;
-        self.position = match after.map_err(EntityError::from) {
+        let after = match after.map_err(EntityError::from) {
             // The entity may be here, although the directory or a slot on its way is not.
             Err(error) if is_outage(&error) => self.entity.position_now().await.map(|_| None)?,
             after => after?,
         };
-        let is_destroyed = self.position.is_some_and(|after| after.slot.is_none());
-        Ok(if is_destroyed { end.deletions } else { Vec::new() })
+        let deletions = match after.is_some_and(|after| after.slot.is_none()) {
+            true => end.deletions(&self.entity, &self.range, position.slot).await,
+            false => Ok(Vec::new()),
+        };
+        let (after, deletions) = match deletions {
+            Err(WatchError::Compacted { .. } | WatchError::Invalid { .. }) => (None, Vec::new()),
+            deletions => (after, deletions?),
+        };
+        self.position = after;
+        Ok(deletions)
     }
 
     /// The changes in an unavailable slot are out of reach, but must not hold up an entity that has left it.

@@ -7,10 +7,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, Either, select, try_join};
+use futures_util::future::{BoxFuture, Either, pending, select, try_join};
 
 use super::feed_token::FeedToken;
 use super::layout;
+use super::outline::{Reread, Rereads};
 use super::reorder::Reorder;
 use super::{Change, Collection, EntityError, Gap};
 use crate::seam::within;
@@ -47,6 +48,7 @@ pub struct CollectionWatch {
     /// Of the slots, and of the directory.
     watches: [Watch; 2],
     reorder: Reorder,
+    rereads: Rereads,
     /// Until both watches have passed the token that they were resumed from.
     replay: Option<FeedToken>,
     /// The one that is polled first.
@@ -67,6 +69,12 @@ struct Outage {
     keep_at: Duration,
     /// What was unavailable when the first watch began.
     unstarted: Vec<KeyRange>,
+}
+
+enum Received {
+    /// With the index of their watch.
+    Events(usize, Vec<Event>),
+    Reread(Reread),
 }
 
 /// Counts a wait when it ends, also if the caller has given it up.
@@ -110,7 +118,10 @@ impl Collection {
                 let from = WatchFrom::Position(position);
                 let options = WatchOptions { from, previous };
                 let watch = Watch::new(&client.cluster, watched[index].clone(), options)?;
-                let watch = watch.needing(needs).without_position_in(&unstarted);
+                let watch = watch
+                    .needing(needs)
+                    .outlining_after(0)
+                    .without_position_in(&unstarted);
                 Ok::<_, WatchError>(watch.begin(client.deadline()))
             };
             let [slots, directory] = start.starts();
@@ -122,6 +133,7 @@ impl Collection {
                 collection: self.clone(),
                 watches: watches.await?.into(),
                 reorder: Reorder::resumed(&start.steps),
+                rereads: Rereads::default(),
                 turn: 0,
                 waited: Duration::ZERO,
                 outage: Outage {
@@ -188,9 +200,11 @@ impl CollectionWatch {
                 self.check_held()?;
                 self.keep_held();
                 let received = self.receive().await?;
-                let is_news = received.is_some();
-                if let Some((index, events)) = received {
-                    self.take(index, events);
+                let is_news = matches!(received, Some(Received::Events(..)));
+                match received {
+                    Some(Received::Events(index, events)) => self.take(index, events),
+                    Some(Received::Reread(reread)) => self.take_reread(reread)?,
+                    None => {}
                 }
                 let (has_changed, changes) = (self.note_lacking(), self.reorder.take_ready());
                 if is_news || has_changed || !changes.is_empty() {
@@ -243,6 +257,15 @@ impl CollectionWatch {
             .take_if(|it| positions().zip(&it.seen).all(|(now, seen)| now.has_reached(seen)));
     }
 
+    fn take_reread(&mut self, Reread { marker, events }: Reread) -> Result<(), WatchError> {
+        match events {
+            // It is still wanted, and starts again once its shard is available.
+            Err(WatchError::Deadline { .. }) => {}
+            events => self.reorder.fill(&marker, events?, self.waited),
+        }
+        Ok(())
+    }
+
     /// Returns whether the gaps have changed.
     fn note_lacking(&mut self) -> bool {
         let (Collection { client, name }, outage) = (&self.collection, &mut self.outage);
@@ -270,9 +293,13 @@ impl CollectionWatch {
         }
     }
 
-    /// The two take turns, or a busy one would leave the other's events unmatched. `None`: both are idle.
-    async fn receive(&mut self) -> Result<Option<(usize, Vec<Event>)>, WatchError> {
-        let clock = &self.collection.client.config().clock;
+    /// The two watches take turns, or a busy one would leave the other's events unmatched. `None`: nothing has come.
+    async fn receive(&mut self) -> Result<Option<Received>, WatchError> {
+        let (client, lacking) = (&self.collection.client, &self.outage.ranges);
+        let wanted = self.reorder.wanted();
+        let wanted = wanted.filter(|(marker, _)| !lacking.iter().any(|range| range.contains(marker)));
+        let is_backlogged = self.rereads.start(client, wanted);
+        let clock = &client.config().clock;
         let mut uncounted = Duration::ZERO;
         let _waiting = Waiting {
             clock: &**clock,
@@ -287,11 +314,17 @@ impl CollectionWatch {
         let mut watches = self.watches.each_mut();
         watches.rotate_left(self.turn);
         let [first, second] = watches.map(|watch| Box::pin(watch.next()));
-        Ok(match within(clock, CHECK_INTERVAL, select(first, second)).await {
-            Ok(Either::Left((update, _))) => Some((self.turn, update?.events)),
-            Ok(Either::Right((update, _))) => Some((self.turn ^ 1, update?.events)),
-            Err(_) => None,
-        })
+        let (turn, rereads) = (self.turn, &mut self.rereads);
+        let any = async {
+            tokio::select! {
+                biased;
+                Some(reread) = rereads.next(&**clock) => Ok(Received::Reread(reread)),
+                update = first, if !is_backlogged => update.map(|it| Received::Events(turn, it.events)),
+                update = second, if !is_backlogged => update.map(|it| Received::Events(turn ^ 1, it.events)),
+                else => pending().await,
+            }
+        };
+        within(clock, CHECK_INTERVAL, any).await.ok().transpose()
     }
 
     fn check_unstarted(&self) -> Result<(), WatchError> {

@@ -25,6 +25,7 @@ mod feed_token;
 mod gap;
 mod handle;
 mod moves;
+mod outline;
 mod own_shard;
 mod passive;
 mod read;

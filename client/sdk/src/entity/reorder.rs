@@ -4,6 +4,8 @@
 //! creations, moves and deletions, and each of those is one revision in which a slot puts or deletes the marker. So
 //! a slot's events wait at such a revision until the locator's change and the other slot's revision have come too.
 //! Those of a move then cancel out. Only the entity concerned waits: holding back a whole shard could deadlock.
+//!
+//! A creation or deletion that has come as an [outline](super::outline) also waits for its keys.
 
 mod outage;
 
@@ -14,6 +16,7 @@ use bytes::Bytes;
 
 use super::Change;
 use super::layout::{self, KeyKind, Locator, State, marker_of};
+use super::outline::is_placeholder;
 use super::stay::change;
 use crate::txn::bytes_of;
 use crate::{Event, seeded_bug};
@@ -27,6 +30,8 @@ pub(super) struct Reorder {
     /// Of both.
     bytes: usize,
     ready_bytes: usize,
+    /// By marker, the outlined revisions whose keys are changes.
+    wanted: BTreeMap<Bytes, u64>,
 }
 
 #[derive(Default)]
@@ -102,6 +107,29 @@ impl Reorder {
         }
     }
 
+    /// The markers and revisions that wait for [`Self::fill`].
+    pub(super) fn wanted(&self) -> impl Iterator<Item = (&Bytes, &u64)> {
+        self.wanted.iter()
+    }
+
+    /// Takes the events of a wanted revision.
+    pub(super) fn fill(&mut self, marker: &[u8], events: Vec<Event>, now: Duration) {
+        let Some(stored) = self.wanted.remove(marker).and_then(|_| layout::parse(marker)) else {
+            return;
+        };
+        let Some((id, mut waiting)) = self.waiting.remove_entry(stored.id) else {
+            return;
+        };
+        let mut firsts = waiting.slots.values_mut().filter_map(VecDeque::front_mut);
+        if let Some(outline) = firsts.find(|first| first.place().0 == marker) {
+            self.bytes -= outline.bytes();
+            outline.0.truncate(1);
+            outline.0.extend(events.into_iter().filter(is_of_key));
+            self.bytes += outline.bytes();
+        }
+        self.settle(id, waiting, now);
+    }
+
     pub(super) fn take_ready(&mut self) -> Vec<(String, Change)> {
         self.bytes -= std::mem::take(&mut self.ready_bytes);
         std::mem::take(&mut self.ready)
@@ -136,9 +164,13 @@ impl Reorder {
             }
             waiting.slots.retain(|_, queue| !queue.is_empty());
             let Some(slots) = waiting.matched() else { return };
+            let is_move = slots.iter().all(Option::is_some);
+            if !is_move && let Some((marker, revision)) = waiting.outline_in(slots) {
+                self.wanted.insert(marker, revision);
+                return;
+            }
             waiting.locator.pop_front();
             waiting.since = now;
-            let is_move = slots.iter().all(Option::is_some);
             for slot in slots.into_iter().flatten() {
                 match waiting.slots.get_mut(&slot).and_then(VecDeque::pop_front) {
                     Some(revision) if is_move => self.bytes -= revision.bytes(),
@@ -151,13 +183,28 @@ impl Reorder {
 
     fn emit(&mut self, id: &str, slot: u32, revision: Revision) {
         self.ready_bytes += revision.bytes();
-        let keys = revision.0.into_iter().filter(|event| event.pair.key.contains(&0));
+        let keys = revision.0.into_iter().filter(is_of_key);
         self.ready
             .extend(keys.map(|event| (id.to_owned(), change(slot, event))));
     }
 }
 
+/// Whether the event is of one of an entity's own keys.
+fn is_of_key(event: &Event) -> bool {
+    event.pair.key.contains(&0) && !is_placeholder(event)
+}
+
 impl Waiting {
+    /// The place of the first revision in one of these slots that is an outline.
+    fn outline_in(&self, slots: [Option<u32>; 2]) -> Option<(Bytes, u64)> {
+        let mut firsts = slots
+            .into_iter()
+            .filter_map(|slot| self.slots.get(&slot?)?.front());
+        firsts
+            .find(|first| first.0.get(1).is_some_and(is_placeholder))
+            .map(Revision::place)
+    }
+
     fn firsts(&self) -> impl Iterator<Item = (Bytes, u64)> {
         let slots = self
             .slots
@@ -303,6 +350,37 @@ mod tests {
             Change::Put(pair) => pair.value[0],
             Change::Delete(_) => 0,
         }
+    }
+
+    #[test]
+    fn only_creations_and_destructions_ask_for_the_keys_of_their_outlines() {
+        let mut history = History::default();
+        let places = [None, Some(0), Some(1), Some(1), Some(2), None, Some(0), Some(0)];
+        for (value, pair) in (1..).zip(places.windows(2)) {
+            history.change("x", pair[0], pair[1], value);
+        }
+        let (mut reorder, mut whole) = (Reorder::default(), BTreeMap::new());
+        for mut events in history.streams.into_iter().flatten() {
+            whole.insert(events[0].pair.mod_revision, events.clone());
+            if let [marker, key] = &mut events[..] {
+                key.pair.key = [&marker.pair.key[..], &[0]].concat().into();
+            }
+            reorder.push(events, Duration::ZERO);
+        }
+        let (mut found, mut rereads) = (Vec::new(), 0);
+        while !reorder.is_empty() {
+            let (marker, revision) = reorder
+                .wanted()
+                .next()
+                .map(|(key, at)| (key.clone(), *at))
+                .unwrap();
+            // A token must lead back to it.
+            assert!(reorder.held().any(|held| held == (marker.clone(), revision)));
+            reorder.fill(&marker, whole[&revision].clone(), Duration::ZERO);
+            found.extend(reorder.take_ready().iter().map(|(_, change)| value_of(change)));
+            rereads += 1;
+        }
+        assert_eq!((found, rereads, reorder.bytes()), (vec![1, 3, 0, 6, 7], 3, 0));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use futures_util::future::BoxFuture;
 
 use super::layout::{Locator, own_key};
+use super::outline::{is_placeholder, reread};
 use super::resume_token::Position;
 use super::{Change, Entity, Pair};
 use crate::txn::{between, single};
@@ -18,13 +19,15 @@ pub(super) struct Stay {
     range: KeyRange,
     slot: Option<u32>,
     end: Option<End>,
+    /// The revision of an arrival that came as an outline, and is read again.
+    reread: u64,
 }
 
 /// The revision that deletes the marker, or that creates the entity in the directory.
 pub(super) struct End {
     pub(super) revision: u64,
-    /// The keys that went with the marker.
-    pub(super) deletions: Vec<Change>,
+    /// The marker's deletion with those of the keys, or its outline.
+    events: Vec<Event>,
 }
 
 /// What happens next in a stay.
@@ -57,7 +60,7 @@ impl Stay {
                 }
                 None => Watch::new(cluster, single(&entity.locator_key()), options)?,
             };
-            let watch = match watch.begin(entity.client.deadline()).await {
+            let watch = match watch.outlining_after(0).begin(entity.client.deadline()).await {
                 Err(WatchError::Compacted { .. }) => return Ok(None),
                 begun => begun?,
             };
@@ -66,6 +69,7 @@ impl Stay {
                 range: range.clone(),
                 slot,
                 end: None,
+                reread: 0,
             }))
         })
     }
@@ -87,15 +91,29 @@ impl Stay {
             let ending = events.split_off(events.partition_point(|event| event.pair.mod_revision < last));
             let end = End {
                 revision: last,
-                deletions: self.changes(ending),
+                events: ending,
             };
             if events.is_empty() {
                 return Ok(Step::Ended(end));
             }
             (self.end, revision) = (Some(end), last - 1);
         }
+        // A stay begins after the arrival of a move, so this one is a creation.
+        let is_outline = |event: &&Event| is_placeholder(event) && event.pair.mod_revision > self.reread;
+        if let Some(arrival) = events
+            .iter()
+            .find(is_outline)
+            .map(|event| event.pair.mod_revision)
+        {
+            events.retain(|event| event.pair.mod_revision < arrival);
+            self.watch.reread_from(arrival);
+            (self.end, self.reread, revision) = (None, arrival, arrival - 1);
+        }
         let slot = self.slot;
-        Ok(Step::Changes(self.changes(events), Position { slot, revision }))
+        Ok(Step::Changes(
+            changes(slot, &self.range, events),
+            Position { slot, revision },
+        ))
     }
 
     /// Whether no host serves it at the moment.
@@ -109,17 +127,35 @@ impl Stay {
             None => Locator::live(&event.pair).is_some(),
         }
     }
+}
 
-    /// Leaves out the marker, and the keys between it and the range, which a host sends if the range is empty.
-    fn changes(&self, events: Vec<Event>) -> Vec<Change> {
-        let Some(slot) = self.slot else { return Vec::new() };
-        let is_wanted = |event: &Event| {
-            let key = own_key(&event.pair.key);
-            !key.is_empty() && self.range.contains(&key)
-        };
-        let wanted = events.into_iter().filter(is_wanted);
-        wanted.map(|event| change(slot, event)).collect()
+impl End {
+    /// The keys of `range` that went with the marker in `slot`.
+    pub(super) async fn deletions(
+        self,
+        entity: &Entity,
+        range: &KeyRange,
+        slot: Option<u32>,
+    ) -> Result<Vec<Change>, WatchError> {
+        let mut events = self.events;
+        if let Some(slot) = slot.filter(|_| events.iter().any(is_placeholder)) {
+            let marker = entity.marker(slot);
+            let keys = marker.stored_range(&range.start, &range.end);
+            events = Box::pin(reread(&entity.client, &marker.key, keys, self.revision)).await?;
+        }
+        Ok(changes(slot, range, events))
     }
+}
+
+/// Leaves out the marker, and the keys between it and the range, which a host sends if the range is empty.
+fn changes(slot: Option<u32>, range: &KeyRange, events: Vec<Event>) -> Vec<Change> {
+    let Some(slot) = slot else { return Vec::new() };
+    let is_wanted = |event: &Event| {
+        let key = own_key(&event.pair.key);
+        !key.is_empty() && range.contains(&key)
+    };
+    let wanted = events.into_iter().filter(is_wanted);
+    wanted.map(|event| change(slot, event)).collect()
 }
 
 pub(super) fn change(slot: u32, event: Event) -> Change {

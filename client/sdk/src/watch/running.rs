@@ -51,6 +51,8 @@ pub struct Watch {
     with_previous: bool,
     /// See [`Watch::skipping_to`].
     skip_to: Bytes,
+    /// See [`Watch::outlining_after`].
+    outline_after: Option<u64>,
     /// By their first keys; together they are the watched range.
     pub(super) parts: BTreeMap<Bytes, Part>,
     pub(super) needs: Needs,
@@ -116,6 +118,7 @@ impl Watch {
         Ok(Self {
             with_previous: options.previous,
             skip_to: Bytes::new(),
+            outline_after: None,
             parts: parts.into_iter().map(part).collect(),
             needs: Needs::All,
             lacking_after: LACKING_AFTER,
@@ -139,6 +142,22 @@ impl Watch {
     pub(crate) fn skipping_to(mut self, key: Bytes) -> Self {
         self.skip_to = key;
         self
+    }
+
+    /// Lets hosts outline the arrivals and departures of entities in later revisions than this.
+    pub(crate) fn outlining_after(mut self, revision: u64) -> Self {
+        self.outline_after = Some(revision);
+        self
+    }
+
+    /// Goes back to a revision that was outlined, and asks for all of it. The range must lie in one shard.
+    pub(crate) fn reread_from(&mut self, revision: u64) {
+        self.outline_after = Some(revision);
+        self.ready.clear();
+        for part in self.parts.values_mut() {
+            part.after = Some(revision - 1);
+            part.restart();
+        }
     }
 
     pub(super) fn with_points(mut self, points: Points) -> Self {
@@ -420,6 +439,7 @@ impl Watch {
             end: part.range.end.clone(),
             previous: self.with_previous,
             skip_to: self.skip_to.clone(),
+            outline_after: self.outline_after,
             from: Some(part.after.map_or(From::Now(true), From::After)),
         };
         let id = stream.start(call, listener)?;

@@ -41,6 +41,8 @@ pub struct Page {
     bare: Vec<u8>,
     previous: Vec<u8>,
     entries: Vec<Entry>,
+    /// The events of the markers with which many bytes of an entity arrive or depart.
+    large_edges: Vec<usize>,
 }
 
 /// An event, and where it ends in each of its page's buffers.
@@ -130,12 +132,28 @@ impl Page {
 
     /// Drops the events of later revisions than this.
     pub(crate) fn truncate_after(&mut self, revision: u64) {
-        let count = self.first_after(revision);
+        self.truncate(self.first_after(revision));
+    }
+
+    /// Keeps the first `count` events.
+    pub(crate) fn truncate(&mut self, count: usize) {
         let end = self.before(count);
         self.keys.truncate(end.key as usize);
         self.bare.truncate(end.bare as usize);
         self.previous.truncate(end.previous as usize);
         self.entries.truncate(count);
+        self.large_edges.retain(|index| *index < count);
+    }
+
+    pub(crate) fn note_large_edge(&mut self, index: usize) {
+        self.large_edges.push(index);
+    }
+
+    /// The marker and the revision of each.
+    pub(super) fn large_edges(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.large_edges
+            .iter()
+            .map(|index| (self.key(*index), self.revision(*index)))
     }
 
     pub(crate) fn count(&self) -> usize {

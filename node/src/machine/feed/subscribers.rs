@@ -26,6 +26,8 @@ pub(crate) struct Watch {
     pub(crate) range: KeyRange,
     /// A key within the range. Those between the range's first and this one are left out.
     pub(crate) skip_to: Option<bytes::Bytes>,
+    /// Of the large arrivals and departures of entities in later revisions, it gets only an outline.
+    pub(crate) outline_after: u64,
     pub(crate) with_previous: bool,
     pub(crate) outbox: Outbox,
     /// Told up to here, or nothing before.
@@ -228,6 +230,13 @@ impl Feed {
             through: end.through,
             catch_up,
         };
+        // The shared page has all keys, so a watch that is owed an outline reads its own.
+        for (marker, revision) in page.large_edges() {
+            let outlining = self.inner().outlining(marker, revision);
+            outlining
+                .into_iter()
+                .for_each(|number| telling.leave_behind(number));
+        }
         fan_out(page, &telling, pace).await;
         true
     }
@@ -352,6 +361,13 @@ impl Inner {
         true
     }
 
+    /// The watches that have yet to get this edge, and want only its outline.
+    fn outlining(&self, marker: &[u8], revision: u64) -> Vec<u64> {
+        let is_owed = |watch: &Watch| revision > watch.after.max(watch.outline_after);
+        let holders = self.ranges.holding(marker);
+        Vec::from_iter(holders.filter(|number| self.watches.get(number).is_some_and(is_owed)))
+    }
+
     /// Ends the watches whose keys the shard does not hold any more: what it tells of them is not all.
     fn end_outside(&mut self, range: &ShardRange) {
         let outside = self.watches.iter().filter(|(_, watch)| !watch.is_within(range));
@@ -398,6 +414,7 @@ mod tests {
             id: 1,
             range: KeyRange::all(),
             skip_to: None,
+            outline_after: u64::MAX,
             with_previous: false,
             outbox: outbox.clone(),
             after,

@@ -80,7 +80,8 @@ async fn step(
         watch.with_previous,
         room_bytes,
     )
-    .skipping(&watch.range.start, watch.skip_to.as_ref());
+    .skipping(&watch.range.start, watch.skip_to.as_ref())
+    .outlining_after(watch.outline_after);
     let read = match is_near {
         true => reading.at_once(),
         false => reading.in_turns(host, account).await.map_err(end)?,

@@ -9,6 +9,7 @@ use godwit_budget::Account;
 use storage::shard::{ChangeQuery, ChangeWalk, KeyValue, PageEnd, ReadError, ShardStore, Walked};
 use storage::slice::Slice;
 
+use super::edges::{Edges, Membership, placeholder};
 use crate::config::WatchConfig;
 use crate::host::Host;
 use crate::machine::feed::{Heading, Page};
@@ -30,6 +31,9 @@ pub(super) struct Reading {
     with_previous: bool,
     /// The keys between these two are left out.
     skipped: Option<(Bytes, Bytes)>,
+    /// Large edges of later revisions than this are outlined. The page notes where the others lie.
+    outline_after: u64,
+    edges: Edges,
     /// The page ends with the revision in which it reaches this size.
     bytes_max: usize,
     /// It ends before a revision that exceeds this one.
@@ -62,6 +66,8 @@ impl Reading {
             }),
             with_previous,
             skipped: None,
+            outline_after: u64::MAX,
+            edges: Edges::default(),
             bytes_max,
             room_bytes,
             page: Page::default(),
@@ -74,6 +80,12 @@ impl Reading {
     /// Leaves out the keys between `first` and `next`.
     pub(super) fn skipping(mut self, first: &Bytes, next: Option<&Bytes>) -> Self {
         self.skipped = next.map(|next| (first.clone(), next.clone()));
+        self
+    }
+
+    /// Outlines the large edges of later revisions than this.
+    pub(super) fn outlining_after(mut self, revision: u64) -> Self {
+        self.outline_after = revision;
         self
     }
 
@@ -120,7 +132,21 @@ impl Reading {
                 }
                 (self.revision, self.revision_bytes, self.previous_bytes) = (change.mod_revision, 0, 0);
             }
-            self.push(change, slice)?;
+            let is_outlined = change.mod_revision > self.outline_after;
+            match self.edges.classify(&change, self.page.count()) {
+                Membership::Large if is_outlined => slice.visit(change.key.len() + change.value.len()),
+                Membership::Exceeding(marker) if is_outlined => {
+                    let before = self.page.memory_bytes();
+                    self.page.truncate(marker + 1);
+                    self.revision_bytes -= before - self.page.memory_bytes();
+                    self.push(placeholder(&change), slice)?;
+                }
+                Membership::Exceeding(marker) => {
+                    self.page.note_large_edge(marker);
+                    self.push(change, slice)?;
+                }
+                Membership::Large | Membership::Other => self.push(change, slice)?,
+            }
             if self.revision_bytes > self.room_bytes {
                 self.page.truncate_after(self.revision - 1);
                 return Ok(Some(self.changes.end_at(self.revision - 1)));

@@ -11,6 +11,7 @@
 //! off would keep its clients waiting.
 
 mod catch_up;
+mod edges;
 mod event;
 mod pump;
 mod start;

@@ -79,6 +79,7 @@ pub(crate) fn start(host: &Host, outbox: &Outbox, id: u64, call: StartWatch) -> 
         after: after_of(&local, &range, call.from)?,
         range,
         skip_to,
+        outline_after: call.outline_after.unwrap_or(u64::MAX),
     };
     let feed = local.feed.clone();
     let (number, must_pump) = feed.join(&watch, local.store.revision());
