@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
+use godwit_budget::{Reservation, Stage};
 use godwit_http::failure::Reason;
 use godwit_http::grpc::Messages;
 use prost::Message;
@@ -63,6 +64,14 @@ pub(crate) struct Cursor {
     pub(crate) next: Bytes,
 }
 
+impl Cursor {
+    /// Copies `next`, since a slice would keep the frame of its page in memory.
+    pub(crate) fn new(position: Bytes, next: &[u8]) -> Self {
+        let next = Bytes::copy_from_slice(next);
+        Self { position, next }
+    }
+}
+
 pub(crate) struct Page {
     /// Encoded, with a PUT event for each pair.
     pub(crate) response: Vec<u8>,
@@ -71,11 +80,19 @@ pub(crate) struct Page {
 
 enum State {
     /// The first page has been read, so a refusal does not cost the client its copy.
-    Begun(Opening, Page),
-    Read(Page),
+    Begun(Opening, Page, Reservation),
+    /// With its memory, if it has to wait for the stream.
+    Read(Page, Option<Reservation>),
     Copying(Cursor),
     Following(Messages),
     Compacted,
+}
+
+impl State {
+    fn begun(call: &Call, opening: Opening, page: Page) -> Self {
+        let room = call.account.charge(Stage::Response, page.response.len());
+        Self::Begun(opening, page, room)
+    }
 }
 
 struct Copier<F> {
@@ -111,10 +128,10 @@ async fn begin<F: Feed>(call: Call, feed: F, bytes_max: u64) -> Result<Messages,
     let state = match resumed {
         Some(Ok(changes)) => State::Following(changes),
         Some(Err(error)) if error.reason() != Reason::Compacted => return Err(error),
-        _ => State::Begun(
-            Opening::First,
-            feed.clone().page(call.clone(), Cursor::default()).await?,
-        ),
+        _ => {
+            let page = feed.clone().page(call.clone(), Cursor::default()).await?;
+            State::begun(&call, Opening::First, page)
+        }
     };
     // Its slices would keep the request's frame in memory.
     let feed = F::decode(feed.encode_to_vec().as_slice()).unwrap_or(feed);
@@ -144,8 +161,10 @@ impl<F: Feed> Copier<F> {
 
     async fn step(&self, state: State) -> Result<(Option<Bytes>, State), Status> {
         Ok(match state {
-            State::Begun(opening, page) => (Some(F::reset(opening).into()), State::Read(page)),
-            State::Read(Page { response, cursor }) => (
+            State::Begun(opening, page, room) => {
+                (Some(F::reset(opening).into()), State::Read(page, Some(room)))
+            }
+            State::Read(Page { response, cursor }, _room) => (
                 (!response.is_empty()).then(|| Bytes::from(response)),
                 State::Copying(cursor),
             ),
@@ -159,7 +178,7 @@ impl<F: Feed> Copier<F> {
                     State::Following(changes.map_err(CallError::into_stream_status)?),
                 )
             }
-            State::Copying(cursor) => (None, State::Read(self.page(cursor).await?)),
+            State::Copying(cursor) => (None, State::Read(self.page(cursor).await?, None)),
             State::Following(mut changes) => {
                 let response = changes.next().await;
                 let response = response.ok_or_else(|| Status::unavailable("the host is stopping"))??;
@@ -169,7 +188,7 @@ impl<F: Feed> Copier<F> {
                 tokio::time::sleep(RESTART_PAUSE).await;
                 (
                     None,
-                    State::Begun(Opening::Later, self.page(Cursor::default()).await?),
+                    State::begun(&self.call, Opening::Later, self.page(Cursor::default()).await?),
                 )
             }
         })

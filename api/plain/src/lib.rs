@@ -32,6 +32,7 @@ mod scan;
 mod service;
 mod txn;
 mod watch;
+mod watch_meter;
 mod work;
 
 pub use backend::{Backend, CallKind};

@@ -1,17 +1,26 @@
 //! The task that moves the batches of an SDK watch into a response stream, for every kind of watch.
 //!
-//! A batch is queued only if it has room in the call's window. Otherwise the relay ends the SDK's watch, waits for room,
-//! and opens it again after the last batch that was sent. So a backlog stays in the shards, and a relay that waits holds
-//! no memory.
+//! The call's account is charged for the queued batches, and through [meters](WatchMeter) for what the SDK holds. If
+//! either has no room, the relay ends the SDK's watch, waits for room, and opens it again after the last batch that was
+//! sent. So a backlog stays in the shards, and no relay waits for a pool in which it holds memory.
 
 use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
 
-use godwit_budget::{Account, Slot, Stage, Window};
+use client::{Client, WatchError};
+use godwit_budget::{Account, Reservation, Slot, Stage, Window};
 use godwit_http::grpc::Messages;
 use prost::Message;
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::CallError;
 use crate::outbox::Outbox;
+use crate::watch_meter::WatchMeter;
+
+/// How long room is kept for changes that do not come, as when they wait for a lost shard.
+const PREPAID_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// One kind of watch, and its position.
 pub(crate) trait Source: Send + 'static {
@@ -46,14 +55,33 @@ pub(crate) enum Next<B> {
 pub(crate) struct Relay {
     window: Window,
     outbox: Outbox,
+    received: Arc<WatchMeter>,
+    reordered: Arc<WatchMeter>,
+}
+
+/// Room that the relay has waited for. It covers the meters until the first changes take it.
+struct Prepaid {
+    room: Slot,
+    _reordered: Option<Reservation>,
+    until: Instant,
 }
 
 impl Relay {
     /// Also returns the response stream, for which it queues up to `bytes_max`.
     pub(crate) fn new(account: &Account, bytes_max: u64) -> (Self, Messages) {
         let (outbox, responses) = Outbox::new();
-        let window = Window::new(account.clone(), Stage::Response, bytes_max);
-        (Self { window, outbox }, responses)
+        let relay = Self {
+            window: Window::new(account.clone(), Stage::Response, bytes_max),
+            outbox,
+            received: WatchMeter::new(account, Stage::Response),
+            reordered: WatchMeter::new(account, Stage::Reorder),
+        };
+        (relay, responses)
+    }
+
+    /// The handle with which a source must open its watches.
+    pub(crate) fn metered(&self, client: &Client) -> Client {
+        client.with_watch_meters(self.received.clone(), self.reordered.clone())
     }
 
     /// Queues the first response, which has no events and needs no room.
@@ -75,14 +103,17 @@ impl Relay {
         &self,
         mut source: S,
         mut watch: S::Watch,
-        mut room: Option<Slot>,
+        room: Option<Slot>,
     ) -> Result<!, CallError> {
+        let mut prepaid = room.map(|room| Prepaid::new(room, None));
         loop {
-            let batch_bytes = self.forward(&mut source, watch, room).await?;
-            self.window.drained().await;
-            let bytes = source.opening_bytes().await?.unwrap_or(batch_bytes);
-            room = Some(self.window.reserve(bytes).await);
+            let batch_bytes = match self.forward(&mut source, watch, prepaid).await {
+                Err(CallError::Watch(WatchError::NoMemory)) => 0,
+                ended => ended?,
+            };
+            let (room, reordered) = self.wait_for_room(&mut source, batch_bytes).await?;
             watch = source.open().await?;
+            prepaid = Some(Prepaid::new(room, reordered));
         }
     }
 
@@ -91,15 +122,17 @@ impl Relay {
         &self,
         source: &mut S,
         mut watch: S::Watch,
-        mut reserved: Option<Slot>,
+        mut prepaid: Option<Prepaid>,
     ) -> Result<usize, CallError> {
         loop {
-            let (batch, room) = match source.next(&mut watch).await? {
+            let (batch, room) = match self.expiring(&mut prepaid, source.next(&mut watch)).await? {
                 Next::Changes(batch, bytes) => {
-                    match reserved.take().or_else(|| self.window.try_reserve(bytes)) {
-                        Some(room) => (batch, room),
-                        None => return Ok(bytes),
-                    }
+                    let room = prepaid.take().map(|prepaid| prepaid.room);
+                    let Some(room) = room.or_else(|| self.window.try_reserve(bytes)) else {
+                        return Ok(bytes);
+                    };
+                    self.settle();
+                    (batch, room)
                 }
                 Next::Progress(batch, bytes) => match self.window.try_reserve(bytes) {
                     Some(room) => (batch, room),
@@ -109,5 +142,144 @@ impl Relay {
             };
             source.send(batch, room, &self.outbox).await;
         }
+    }
+
+    /// Waits for `next`, and meanwhile gives up the prepaid room when its time is over.
+    async fn expiring<T>(&self, prepaid: &mut Option<Prepaid>, next: impl Future<Output = T>) -> T {
+        let mut next = pin!(next);
+        if let Some(until) = prepaid.as_ref().map(|prepaid| prepaid.until) {
+            if Instant::now() < until
+                && let Ok(output) = timeout_at(until, &mut next).await
+            {
+                return output;
+            }
+            *prepaid = None;
+            self.settle();
+        }
+        next.await
+    }
+
+    /// Reserves what the watch has last asked for, and prepays the meters with it. All relays take the pools in this order.
+    async fn wait_for_room(
+        &self,
+        source: &mut impl Source,
+        batch_bytes: usize,
+    ) -> Result<(Slot, Option<Reservation>), CallError> {
+        if self.reordered.is_exceeded() {
+            let message = "more events wait for other shards than this host has memory for".to_owned();
+            return Err(WatchError::Compacted { message, oldest: 0 }.into());
+        }
+        self.window.drained().await;
+        let reordered_bytes = self.reordered.wanted_bytes();
+        let reordered = match reordered_bytes {
+            0 => None,
+            bytes => Some(self.window.account().wait_for(Stage::Reorder, bytes).await),
+        };
+        let bytes = source.opening_bytes().await?.unwrap_or(batch_bytes);
+        let bytes = bytes.max(self.received.wanted_bytes());
+        let room = self.window.reserve(bytes).await;
+        self.received.prepay(bytes);
+        self.reordered.prepay(reordered_bytes);
+        Ok((room, reordered))
+    }
+
+    fn settle(&self) {
+        self.received.settle();
+        self.reordered.settle();
+    }
+}
+
+impl Prepaid {
+    fn new(room: Slot, reordered: Option<Reservation>) -> Self {
+        Self {
+            room,
+            _reordered: reordered,
+            until: Instant::now() + PREPAID_TIME_MAX,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::identity;
+    use std::future::pending;
+
+    use client::Meter;
+    use futures_util::StreamExt;
+    use godwit_budget::Budget;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::proto::{Event, WatchResponse};
+
+    const MIB: usize = 1 << 20;
+
+    /// Its watch must hold `bytes` for its only batch, which it then keeps back unless it `is_due`.
+    struct Holding {
+        meter: Arc<WatchMeter>,
+        bytes: usize,
+        is_due: bool,
+    }
+
+    impl Source for Holding {
+        type Watch = ();
+        type Batch = ();
+
+        fn open(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
+            ready(Ok(()))
+        }
+
+        async fn next(&mut self, (): &mut ()) -> Result<Next<()>, CallError> {
+            if !self.meter.try_take(self.bytes) {
+                return Err(WatchError::NoMemory.into());
+            }
+            if !std::mem::take(&mut self.is_due) {
+                pending::<()>().await;
+            }
+            self.meter.give_back(std::mem::take(&mut self.bytes));
+            Ok(Next::Changes((), 1))
+        }
+
+        async fn send(&mut self, (): (), room: Slot, outbox: &Outbox) {
+            let response_of = |events: Vec<Event>, _: bool| WatchResponse {
+                events,
+                ..WatchResponse::default()
+            };
+            outbox
+                .send(vec![Event::default()], identity, response_of, 1, room)
+                .await;
+        }
+    }
+
+    fn start(budget: &Arc<Budget>, stage: Stage, bytes: usize, is_due: bool) -> Messages {
+        let (relay, responses) = Relay::new(&budget.open("", None), MIB as u64);
+        let meter = match stage {
+            Stage::Reorder => relay.reordered.clone(),
+            _ => relay.received.clone(),
+        };
+        relay.spawn(Holding { meter, bytes, is_due }, (), None);
+        responses
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_waits_for_the_memory_that_others_hold() {
+        for stage in [Stage::Response, Stage::Reorder] {
+            let budget = Budget::new(256 * MIB, 0);
+            let mut holders = Vec::from_iter((0..40).map(|_| start(&budget, stage, 20 * MIB, false)));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let mut late = start(&budget, stage, 20 * MIB, true);
+            assert!(timeout(3 * PREPAID_TIME_MAX, late.next()).await.is_err());
+            assert_eq!(budget.used_bytes(stage), 20 * MIB);
+            holders.clear();
+            let response = timeout(3 * PREPAID_TIME_MAX, late.next()).await;
+            assert!(matches!(response, Ok(Some(Ok(_)))), "{stage:?}: {response:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_that_would_hold_back_more_than_any_reservation_ends() {
+        let mut responses = start(&Budget::new(256 * MIB, 0), Stage::Reorder, 65 * MIB, true);
+        let ended = responses.next().await.unwrap().unwrap_err();
+        assert_eq!(ended.code(), tonic::Code::OutOfRange);
     }
 }

@@ -115,10 +115,7 @@ async fn copy(call: Call, request: WatchRequest, cursor: Cursor) -> Result<Page,
     };
     Ok(Page {
         response: response.encode_to_vec(),
-        cursor: Cursor {
-            position: page.snapshot,
-            next: page.next,
-        },
+        cursor: Cursor::new(page.snapshot, &page.next),
     })
 }
 
@@ -157,7 +154,7 @@ async fn watch(
     };
     let (relay, responses) = Relay::new(&call.account, bytes_max);
     let mut source = RangeSource {
-        client: call.client(),
+        client: relay.metered(&call.client()),
         range,
         previous: request.return_previous,
         has_points: request.consistent,

@@ -49,6 +49,8 @@ pub struct Client {
     pub(crate) entity_write: Option<Arc<EntityWrite>>,
     /// The entities for which its requests are passive.
     pub(crate) passive: Option<Arc<crate::entity::Passive>>,
+    /// They count what its watches hold.
+    pub(crate) meters: Option<Arc<crate::watch::Meters>>,
     /// Aborted when the last handle is dropped.
     background: Arc<JoinSet<()>>,
 }
@@ -76,6 +78,7 @@ impl Client {
             is_unconfirmed: false,
             entity_write: None,
             passive: None,
+            meters: None,
             background: Arc::new(background),
         })
     }
@@ -151,6 +154,7 @@ impl Client {
             is_unconfirmed: self.is_unconfirmed,
             entity_write: self.entity_write.clone(),
             passive: self.passive.clone(),
+            meters: self.meters.clone(),
             background: Arc::clone(&self.background),
         }
     }
@@ -437,7 +441,7 @@ impl Client {
     /// revisions. Ends when every shard is watched, within the deadline of this handle's operations, or later if
     /// the hosts' answers wait behind events that are still arriving.
     pub async fn watch(&self, range: KeyRange, options: WatchOptions) -> Result<Watch, WatchError> {
-        let watch = Watch::new(&self.cluster, range, options)?;
+        let watch = Watch::new(self, range, options)?;
         watch.begin(self.options.deadline).await
     }
 

@@ -98,4 +98,6 @@ pub use stats::Stats;
 pub use traffic::Traffic;
 pub use transaction::{Action, ActionResult, Compare, Property, Relation, Transacted, Transaction};
 pub use txn::{AvailableCut, Executed, Snapshot, SnapshotToken, TokenError, Tx, TxError};
+#[doc(hidden)]
+pub use watch::Meter;
 pub use watch::{Event, Watch, WatchError, WatchFrom, WatchItem, WatchOptions, WatchPosition, WatchUpdate};

@@ -37,13 +37,15 @@ pub enum Stage {
     Response,
     /// The key lists of snapshots in etcd's format. In another pool they would hold up reads for minutes.
     Snapshot,
+    /// Events of collections' watches that wait for other shards, as long as an outage lasts.
+    Reorder,
     /// Small reservations whose own stage is full.
     Spare,
 }
 
 impl Stage {
     /// Every stage.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Call,
         Self::Upload,
         Self::Frame,
@@ -51,10 +53,11 @@ impl Stage {
         Self::Reply,
         Self::Response,
         Self::Snapshot,
+        Self::Reorder,
         Self::Spare,
     ];
 
-    /// Of the host's memory. Together they make 62.
+    /// Of the host's memory. Together they make 65.
     fn percent(self) -> usize {
         match self {
             Self::Call => 9,
@@ -63,6 +66,7 @@ impl Stage {
             Self::Request => 5,
             Self::Reply => 8,
             Self::Response => 14,
+            Self::Reorder => 3,
             Self::Snapshot | Self::Spare => 2,
         }
     }

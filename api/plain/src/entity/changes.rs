@@ -18,7 +18,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::{Request, Status, Streaming};
 
-use super::watch::{change_bytes, event_of};
+use super::watch::{change_bytes, event_of, watched_entity};
 use crate::backend::{Call, Proxy};
 use crate::error::CallError;
 use crate::feed::{self, Cursor, Feed, Opening, PAGE_PAIRS, Page};
@@ -104,16 +104,14 @@ async fn copy(call: Call, request: EntityChangesRequest, cursor: Cursor) -> Resu
         events: page.pairs.into_iter().map(Event::put).collect(),
         ..EntityChangesResponse::default()
     };
+    let position = if cursor.position.is_empty() {
+        page.resume_token
+    } else {
+        cursor.position
+    };
     Ok(Page {
         response: response.encode_to_vec(),
-        cursor: Cursor {
-            position: if cursor.position.is_empty() {
-                page.resume_token
-            } else {
-                cursor.position
-            },
-            next: page.next,
-        },
+        cursor: Cursor::new(position, &page.next),
     })
 }
 
@@ -127,7 +125,7 @@ async fn watch(
     let position = token.map(|token| ResumeToken::from_bytes(token)).transpose()?;
     let (relay, responses) = Relay::new(&call.account, bytes_max);
     let mut source = ChangesSource {
-        entity: call.entity(&request.entity)?,
+        entity: watched_entity(&call, &relay, &request.entity)?,
         // A slice would keep the request's frame in memory.
         prefix: Bytes::copy_from_slice(&request.prefix),
         is_copied: request.from_start,

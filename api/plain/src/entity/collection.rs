@@ -164,10 +164,7 @@ async fn copy(call: Call, request: CollectionWatchRequest, cursor: Cursor) -> Re
     };
     Ok(Page {
         response: response.encode_to_vec(),
-        cursor: Cursor {
-            position: page.snapshot,
-            next: page.next,
-        },
+        cursor: Cursor::new(page.snapshot, &page.next),
     })
 }
 
@@ -183,7 +180,7 @@ async fn watch(
         Some(Position::Snapshot(token)) => CollectionFrom::Snapshot(parse(&token)?),
     };
     let (relay, responses) = Relay::new(&call.account, bytes_max);
-    let collection = call.client().collection(&request.collection)?;
+    let collection = relay.metered(&call.client()).collection(&request.collection)?;
     let mut source = CollectionSource { collection, position };
     let watch = source.open().await?;
     let created = CollectionWatchResponse {

@@ -35,13 +35,21 @@ pub(crate) async fn open(proxy: &Proxy, request: Request<EntityRequest>) -> Resu
 
 async fn watch(call: Call, request: EntityRequest, bytes_max: u64) -> Result<Messages, CallError> {
     let (relay, responses) = Relay::new(&call.account, bytes_max);
-    let mut source = StateSource(call.entity(&request.entity)?);
+    let mut source = StateSource(watched_entity(&call, &relay, &request.entity)?);
     let bytes = source.opening_bytes().await?.unwrap_or(0);
     let room = timeout(call.time_left(), relay.reserve(bytes)).await;
     let room = room.or(Err(Exhausted))?;
     let watch = source.open().await?;
     relay.spawn(source, watch, Some(room));
     Ok(responses)
+}
+
+/// A handle whose watches `relay` accounts for.
+pub(super) fn watched_entity(call: &Call, relay: &Relay, name: &str) -> Result<Entity, CallError> {
+    let entity = call.entity(name)?;
+    Ok(relay
+        .metered(&call.client())
+        .entity(entity.collection(), entity.id())?)
 }
 
 impl Source for StateSource {

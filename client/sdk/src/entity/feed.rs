@@ -16,7 +16,7 @@ use super::reorder::Reorder;
 use super::{Change, Collection, EntityError, Gap};
 use crate::seam::within;
 use crate::txn::{Keeper, between};
-use crate::watch::{Needs, common};
+use crate::watch::{Charge, Needs, common};
 use crate::{
     Event, KeyRange, ReadError, SnapshotToken, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition,
     seeded_bug,
@@ -48,6 +48,8 @@ pub struct CollectionWatch {
     /// Of the slots, and of the directory.
     watches: [Watch; 2],
     reorder: Reorder,
+    /// For what `reorder` holds.
+    charge: Charge,
     rereads: Rereads,
     /// Until both watches have passed the token that they were resumed from.
     replay: Option<FeedToken>,
@@ -117,7 +119,7 @@ impl Collection {
             let watch = |index: usize, position, previous, needs| {
                 let from = WatchFrom::Position(position);
                 let options = WatchOptions { from, previous };
-                let watch = Watch::new(&client.cluster, watched[index].clone(), options)?;
+                let watch = Watch::new(client, watched[index].clone(), options)?;
                 let watch = watch
                     .needing(needs)
                     .outlining_after(0)
@@ -133,6 +135,7 @@ impl Collection {
                 collection: self.clone(),
                 watches: watches.await?.into(),
                 reorder: Reorder::resumed(&start.steps),
+                charge: Charge::for_reordered(client),
                 rereads: Rereads::default(),
                 turn: 0,
                 waited: Duration::ZERO,
@@ -177,7 +180,7 @@ impl Collection {
     async fn find_lost(&self) -> Option<Vec<KeyRange>> {
         let client = &self.client;
         client.config().clock.sleep(PROBE_DELAY).await;
-        let probe = Watch::new(&client.cluster, self.keys(), WatchOptions::default()).ok()?;
+        let probe = Watch::new(client, self.keys(), WatchOptions::default()).ok()?;
         let probe = probe.needing(Needs::Any).begin(client.deadline()).await.ok()?;
         Some(probe.lacking()).filter(|lost| !lost.is_empty())
     }
@@ -207,6 +210,8 @@ impl CollectionWatch {
                     None => {}
                 }
                 let (has_changed, changes) = (self.note_lacking(), self.reorder.take_ready());
+                // The next check reports a lack of room.
+                self.charge.try_resize(self.reorder.bytes());
                 if is_news || has_changed || !changes.is_empty() {
                     return Ok(changes);
                 }
@@ -257,7 +262,7 @@ impl CollectionWatch {
             .take_if(|it| positions().zip(&it.seen).all(|(now, seen)| now.has_reached(seen)));
     }
 
-    fn take_reread(&mut self, Reread { marker, events }: Reread) -> Result<(), WatchError> {
+    fn take_reread(&mut self, Reread { marker, events, .. }: Reread) -> Result<(), WatchError> {
         match events {
             // It is still wanted, and starts again once its shard is available.
             Err(WatchError::Deadline { .. }) => {}
@@ -341,7 +346,7 @@ impl CollectionWatch {
         })
     }
 
-    fn check_held(&self) -> Result<(), WatchError> {
+    fn check_held(&mut self) -> Result<(), WatchError> {
         let message = match self.reorder.oldest() {
             Some((since, id)) if self.waited > since + HELD_TIME_MAX => format!(
                 "the events of the entity {id:?} have not matched its directory entry for {HELD_TIME_MAX:?}, \
@@ -350,7 +355,8 @@ impl CollectionWatch {
             _ if self.reorder.bytes() > HELD_BYTES_MAX => {
                 format!("over {HELD_BYTES_MAX} bytes of events wait for other shards")
             }
-            _ => return Ok(()),
+            _ if self.charge.try_resize(self.reorder.bytes()) => return Ok(()),
+            _ => return Err(WatchError::NoMemory),
         };
         Err(WatchError::Compacted { message, oldest: 0 })
     }

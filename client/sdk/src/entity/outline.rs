@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 
 use super::layout::marker_of;
 use crate::seam::within;
-use crate::txn::between;
-use crate::watch::OUTAGE_MIN;
+use crate::txn::{between, bytes_of};
+use crate::watch::{Charge, OUTAGE_MIN};
 use crate::{Client, Event, KeyRange, Watch, WatchError, WatchFrom, WatchOptions};
 
 /// For one watch of a collection.
@@ -33,11 +33,17 @@ pub(super) struct Rereads {
 pub(super) struct Reread {
     pub(super) marker: Bytes,
     pub(super) events: Result<Vec<Event>, WatchError>,
+    _charge: Charge,
 }
 
 /// Whether the event stands for the keys of an outlined revision. It has the empty key, which no entity has.
 pub(super) fn is_placeholder(event: &Event) -> bool {
     event.pair.key.len() == marker_of(&event.pair.key).len() + 1
+}
+
+/// The memory of events without previous values.
+pub(super) fn memory_bytes(events: &[Event]) -> usize {
+    size_of_val(events) + events.iter().map(|event| bytes_of(&event.pair)).sum::<usize>()
 }
 
 /// All events of a marker, and of these stored keys below it, in one revision.
@@ -51,7 +57,7 @@ pub(super) async fn reread(
         from: WatchFrom::After(revision - 1),
         previous: false,
     };
-    let watch = Watch::new(&client.cluster, between(marker, &keys.end), options)?;
+    let watch = Watch::new(client, between(marker, &keys.end), options)?;
     let watch = watch.skipping_to(keys.start).outlining_after(revision);
     let patience = client.deadline().max(OUTAGE_MIN);
     let mut watch = watch.begin(patience).await?;
@@ -93,7 +99,17 @@ impl Rereads {
             self.tasks.spawn(async move {
                 let keys = KeyRange::prefix([&marker[..], &[0]].concat());
                 let events = Box::pin(reread(&client, &marker, keys, revision)).await;
-                Reread { marker, events }
+                let mut charge = Charge::for_received(&client);
+                let has_room = charge.try_resize(events.as_deref().map_or(0, memory_bytes));
+                Reread {
+                    marker,
+                    events: if has_room {
+                        events
+                    } else {
+                        Err(WatchError::NoMemory)
+                    },
+                    _charge: charge,
+                }
             });
         }
         false

@@ -16,18 +16,20 @@ use bytes::Bytes;
 
 use super::Change;
 use super::layout::{self, KeyKind, Locator, State, marker_of};
-use super::outline::is_placeholder;
+use super::outline::{is_placeholder, memory_bytes};
 use super::stay::change;
-use crate::txn::bytes_of;
 use crate::{Event, seeded_bug};
 pub(super) use outage::Step;
+
+/// About the memory of an entity that waits, without its queues' contents.
+const WAITING_BYTES: usize = 1 << 10;
 
 /// The entities whose events wait, and the changes that are in order.
 #[derive(Default)]
 pub(super) struct Reorder {
     waiting: BTreeMap<String, Waiting>,
     ready: Vec<(String, Change)>,
-    /// Of both.
+    /// Of the events and transitions in both.
     bytes: usize,
     ready_bytes: usize,
     /// By marker, the outlined revisions whose keys are changes.
@@ -89,9 +91,16 @@ impl Reorder {
                 (stored.id.to_owned(), waiting)
             });
             match stored.kind {
-                KeyKind::Locator => waiting.locator.extend(Transition::of(&group[0])),
+                KeyKind::Locator => {
+                    let transition = Transition::of(&group[0]);
+                    self.bytes += transition.as_ref().map_or(0, Transition::bytes);
+                    waiting.locator.extend(transition);
+                }
                 KeyKind::Marker { slot } | KeyKind::Data { slot, .. } => {
-                    let group = Revision(group);
+                    let mut group = Revision(group);
+                    if group.edge().is_some() || waiting.slots.contains_key(&slot) {
+                        group.detach();
+                    }
                     self.bytes += group.bytes();
                     waiting.slots.entry(slot).or_default().push_back(group);
                 }
@@ -145,7 +154,7 @@ impl Reorder {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.waiting.len() * WAITING_BYTES
     }
 
     /// The entity that has waited longest, and since when.
@@ -169,7 +178,7 @@ impl Reorder {
                 self.wanted.insert(marker, revision);
                 return;
             }
-            waiting.locator.pop_front();
+            self.bytes -= waiting.locator.pop_front().as_ref().map_or(0, Transition::bytes);
             waiting.since = now;
             for slot in slots.into_iter().flatten() {
                 match waiting.slots.get_mut(&slot).and_then(VecDeque::pop_front) {
@@ -242,11 +251,15 @@ impl Transition {
             None => to.and(Some(Origin::Absent))?,
         };
         Some(Self {
-            key: event.pair.key.clone(),
+            key: Bytes::copy_from_slice(&event.pair.key),
             revision: event.pair.mod_revision,
             from,
             to,
         })
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.key.len()
     }
 }
 
@@ -268,8 +281,16 @@ impl Revision {
     }
 
     fn bytes(&self) -> usize {
-        let bytes = |event: &Event| size_of::<Event>() + bytes_of(&event.pair);
-        self.0.iter().map(bytes).sum()
+        memory_bytes(&self.0)
+    }
+
+    /// Copies its bytes. While it waits, slices would keep their whole frame in memory.
+    fn detach(&mut self) {
+        self.0.shrink_to_fit();
+        for Event { pair, .. } in &mut self.0 {
+            pair.key = Bytes::copy_from_slice(&pair.key);
+            pair.value = Bytes::copy_from_slice(&pair.value);
+        }
     }
 }
 

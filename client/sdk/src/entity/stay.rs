@@ -52,13 +52,13 @@ impl Stay {
                 from: WatchFrom::After(revision),
                 previous: false,
             };
-            let cluster = &entity.client.cluster;
+            let client = &entity.client;
             let watch = match slot.map(|slot| entity.marker(slot)) {
                 Some(marker) => {
                     let keys = marker.stored_range(&range.start, &range.end);
-                    Watch::new(cluster, between(&marker.key, &keys.end), options)?.skipping_to(keys.start)
+                    Watch::new(client, between(&marker.key, &keys.end), options)?.skipping_to(keys.start)
                 }
-                None => Watch::new(cluster, single(&entity.locator_key()), options)?,
+                None => Watch::new(client, single(&entity.locator_key()), options)?,
             };
             let watch = match watch.outlining_after(0).begin(entity.client.deadline()).await {
                 Err(WatchError::Compacted { .. }) => return Ok(None),

@@ -7,9 +7,11 @@ use std::sync::{
 
 use tokio::sync::{Notify, mpsc};
 
+use super::meter::Charge;
 use crate::{
     proto::{Error, Event, WatchEnded, WatchEvents, watch_reply::Reply},
     setback::Setback,
+    txn::bytes_of,
 };
 
 /// News of one attempt.
@@ -17,8 +19,10 @@ use crate::{
 pub(super) enum Told {
     /// The host tells from this revision on.
     Started(u64),
-    /// Changes.
-    Events(WatchEvents),
+    /// Changes, and their memory.
+    Events(WatchEvents, Charge),
+    /// Changes were dropped for lack of memory, so the attempt is over.
+    NoMemory,
     /// The attempt is over, by the host's word; and the oldest revision to start after, where others were forgotten.
     Ended(Setback, u64),
     /// The stream has ended.
@@ -29,7 +33,7 @@ impl From<Reply> for Told {
     fn from(reply: Reply) -> Self {
         match reply {
             Reply::Started(started) => Self::Started(started.revision),
-            Reply::Events(events) => Self::Events(events),
+            Reply::Events(events) => Self::Events(events, Charge::default()),
             Reply::Ended(WatchEnded { error, oldest }) => {
                 let error = error.unwrap_or_else(Error::default);
                 Self::Ended(error.into(), oldest)
@@ -39,21 +43,31 @@ impl From<Reply> for Told {
 }
 
 /// Where the news of an attempt go: the queue of its watch.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct Listener {
     pub(super) attempt: u64,
     pub(super) queue: mpsc::Sender<(u64, Told)>,
     pub(super) missed: Missed,
     /// The events of a divided reply, until their revision is complete.
     pub(super) begun: Vec<Event>,
+    /// Of those.
+    pub(super) charge: Charge,
 }
 
 impl Listener {
     /// Joins the parts of a revision; `None`: more of them follow.
     pub(super) fn join(&mut self, told: Told) -> Option<Told> {
-        let Told::Events(mut told) = told else {
+        let Told::Events(mut told, _) = told else {
             return Some(told);
         };
+        let pairs = told
+            .events
+            .iter()
+            .flat_map(|event| event.pair.iter().chain(&event.previous));
+        let bytes = size_of_val(&told.events[..]) + pairs.map(bytes_of).sum::<usize>();
+        if !self.charge.try_grow(bytes) {
+            return Some(Told::NoMemory);
+        }
         if !self.begun.is_empty() {
             self.begun.append(&mut told.events);
             told.events = std::mem::take(&mut self.begun);
@@ -63,7 +77,7 @@ impl Listener {
             self.begun = told.events;
             return None;
         }
-        Some(Told::Events(told))
+        Some(Told::Events(told, self.charge.split_off()))
     }
 
     /// False: there was no room, or nobody listens; the attempt is over.
@@ -114,6 +128,7 @@ mod tests {
             queue: mpsc::channel(1).0,
             missed: Missed::new(Arc::default()),
             begun: Vec::new(),
+            charge: Charge::default(),
         };
         let event = |mod_revision: u64| Event {
             pair: Some(KeyValue {
@@ -124,8 +139,8 @@ mod tests {
         };
         let mut join = |revisions: &[u64], revision: u64| {
             let events = Vec::from_iter(revisions.iter().copied().map(event));
-            match listener.join(Told::Events(WatchEvents { events, revision })) {
-                Some(Told::Events(told)) => Some((told.events.len(), told.revision)),
+            match listener.join(Told::Events(WatchEvents { events, revision }, Charge::default())) {
+                Some(Told::Events(told, _)) => Some((told.events.len(), told.revision)),
                 _ => None,
             }
         };

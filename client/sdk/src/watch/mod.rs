@@ -8,6 +8,7 @@
 //! asked to stop; the part starts again, after what was handed out, when there is room.
 
 mod attempt;
+mod meter;
 mod options;
 mod outage;
 mod part;
@@ -16,6 +17,8 @@ mod points;
 mod running;
 mod stream;
 
+pub use meter::Meter;
+pub(crate) use meter::{Charge, Meters};
 pub(crate) use options::common;
 pub use options::{Event, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate};
 pub(crate) use partial::Needs;

@@ -74,7 +74,7 @@ impl Client {
             next_at: None,
             failures: 0,
         };
-        let watch = Watch::new(&self.cluster, range, options)?.with_points(points);
+        let watch = Watch::new(self, range, options)?.with_points(points);
         watch.begin(self.deadline()).await
     }
 

@@ -22,6 +22,7 @@ use tokio::{
 
 use super::{
     attempt::{Listener, Missed, Told},
+    meter::Charge,
     options::{Event, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate, common},
     outage::Outage,
     part::{Attempt, Part, State},
@@ -29,6 +30,7 @@ use super::{
     points::{Points, WatchItem},
 };
 use crate::{
+    Client,
     cluster::Cluster,
     operation::KeyRange,
     proto::{self, StartWatch, WatchEvents, start_watch::From},
@@ -67,6 +69,12 @@ pub struct Watch {
     refreshing: JoinSet<Result<(), Setback>>,
     /// Told and not yet handed out, while the watch was being made. No more than the queue has room for.
     ready: VecDeque<WatchUpdate>,
+    /// The memory of what is ready, or is being handed out.
+    charges: Vec<Charge>,
+    /// Holds no bytes: each attempt splits its own off.
+    meter: Charge,
+    /// Events were dropped for lack of memory. That ends the watch once the earlier ones are handed out.
+    lacks_memory: bool,
     over: Option<WatchError>,
     last_cause: String,
     /// How long hosts may report that a shard is unavailable.
@@ -102,11 +110,8 @@ impl Watch {
         })
     }
 
-    pub(crate) fn new(
-        cluster: &Arc<Cluster>,
-        range: KeyRange,
-        options: WatchOptions,
-    ) -> Result<Self, WatchError> {
+    pub(crate) fn new(client: &Client, range: KeyRange, options: WatchOptions) -> Result<Self, WatchError> {
+        let cluster = &client.cluster;
         let parts = first_parts(cluster, &range, options.from).map_err(|why| WatchError::Invalid {
             message: why.to_owned(),
         })?;
@@ -129,6 +134,9 @@ impl Watch {
             wake: Arc::default(),
             refreshing: JoinSet::new(),
             ready: VecDeque::new(),
+            charges: Vec::new(),
+            meter: Charge::for_received(client),
+            lacks_memory: false,
             over: None,
             patience: OUTAGE_MIN,
             replaced: Outage::default(),
@@ -190,14 +198,22 @@ impl Watch {
     /// Like [`next`](Self::next), with the points of a watch from [`watch_consistent`](crate::Client::watch_consistent).
     pub async fn next_item(&mut self) -> Result<WatchItem, WatchError> {
         loop {
-            if let Some(update) = self.ready.pop_front() {
+            let ready = self.ready.pop_front();
+            if self.ready.is_empty() {
+                self.charges.clear();
+            }
+            if let Some(update) = ready {
                 return Ok(WatchItem::Update(update));
+            }
+            if self.lacks_memory {
+                return Err(WatchError::NoMemory);
             }
             let points = self.points.as_mut().filter(|_| self.over.is_none());
             if let Some(point) = points.and_then(|points| points.advance(&self.parts)) {
                 return Ok(WatchItem::Consistent(point));
             }
             if let Some(update) = self.step().await? {
+                self.charges.clear();
                 return Ok(WatchItem::Update(update));
             }
         }
@@ -303,7 +319,7 @@ impl Watch {
     }
 
     fn restart_what_missed_something(&mut self) {
-        let has_room = self.ready.is_empty();
+        let has_room = self.ready.is_empty() && !self.lacks_memory;
         for part in self.parts.values_mut() {
             let has_missed = part.attempt().is_some_and(|attempt| attempt.missed.is_marked());
             if has_missed || has_room && matches!(part.state, State::Full) {
@@ -431,6 +447,7 @@ impl Watch {
             queue: self.queue.clone(),
             missed: missed.clone(),
             begun: Vec::new(),
+            charge: self.meter.split_off(),
         };
         let call = StartWatch {
             shard_id: shard.id,
@@ -462,7 +479,7 @@ impl Watch {
     /// What an attempt tells. That of an earlier one does not count any more.
     fn take(&mut self, attempt: u64, told: Told) -> Result<Option<WatchUpdate>, WatchError> {
         let now = self.now();
-        let goes_on = !matches!(told, Told::Events(_)) && self.outlasts_outage();
+        let goes_on = !matches!(told, Told::Events(..)) && self.outlasts_outage();
         let part = self
             .attempts
             .get(&attempt)
@@ -486,11 +503,17 @@ impl Watch {
                 part.start(revision, Backoff::new(&self.cluster.shared));
                 return Ok(None);
             }
-            Told::Events(_) if self.ready.len() >= self.queue.max_capacity() => {
+            Told::Events(..) if self.ready.len() >= self.queue.max_capacity() => {
                 part.state = State::Full;
                 return Ok(None);
             }
-            Told::Events(events) => return Ok(part.update(events)),
+            Told::Events(events, charge) => {
+                return Ok(part.update(events).inspect(|_| self.charges.push(charge)));
+            }
+            Told::NoMemory => {
+                (part.state, self.lacks_memory) = (State::Full, true);
+                return Ok(None);
+            }
             Told::Ended(
                 Setback {
                     kind: Kind::HostFailed | Kind::Busy,

@@ -154,7 +154,8 @@ impl Listeners {
             let Some(told) = listener.join(told) else {
                 continue;
             };
-            if !listener.tell(told) {
+            let is_refused = matches!(told, Told::NoMemory);
+            if !listener.tell(told) || is_refused {
                 stopped.push(id);
             } else if !is_over {
                 continue;

@@ -1,8 +1,10 @@
 //! Watches: they find the home, whatever the application does meanwhile, and keep no more than they may.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use client::{Client, KeyRange, WatchError, WatchOptions};
+use client::{Client, KeyRange, Meter, WatchError, WatchFrom, WatchOptions};
 use futures_util::FutureExt;
 
 use crate::fake::FakeCluster;
@@ -107,4 +109,44 @@ async fn a_watch_that_is_being_made_keeps_only_so_much() {
     }
     let expected: Vec<_> = (0..written).map(|n| format!("a{n}")).collect();
     assert_eq!(told, expected, "nothing is missing, and all in order");
+}
+
+/// The bytes that are left.
+#[derive(Debug)]
+struct Room(AtomicUsize);
+
+impl Meter for Room {
+    fn try_take(&self, bytes: usize) -> bool {
+        self.0
+            .try_update(SeqCst, SeqCst, |left| left.checked_sub(bytes))
+            .is_ok()
+    }
+
+    fn give_back(&self, bytes: usize) {
+        self.0.fetch_add(bytes, SeqCst);
+    }
+}
+
+#[tokio::test]
+async fn a_metered_watch_ends_before_the_events_that_have_no_room() {
+    const ROOM_BYTES: usize = 10_000;
+    let (cluster, _hosts) = FakeCluster::start(1, &[]).await;
+    let (client, room) = (cluster.client().await, Arc::new(Room(ROOM_BYTES.into())));
+    let metered = client.with_watch_meters(room.clone(), room.clone());
+    let mut watch = metered
+        .watch(KeyRange::all(), WatchOptions::default())
+        .await
+        .unwrap();
+    client.put("small", "1").await.unwrap();
+    assert_eq!(watch.next().await.unwrap().events[0].pair.key, "small");
+    client.put("large", vec![0; ROOM_BYTES]).await.unwrap();
+    assert_eq!(watch.next().await, Err(WatchError::NoMemory));
+    assert_eq!(room.0.load(SeqCst), ROOM_BYTES);
+
+    let options = WatchOptions {
+        from: WatchFrom::Position(watch.position()),
+        previous: false,
+    };
+    let mut resumed = client.watch(KeyRange::all(), options).await.unwrap();
+    assert_eq!(resumed.next().await.unwrap().events[0].pair.key, "large");
 }

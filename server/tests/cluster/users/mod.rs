@@ -8,6 +8,7 @@ mod large;
 mod learning;
 mod limits;
 mod outages;
+mod outlines;
 mod own_shards;
 mod reconciliation;
 pub(crate) mod support;

@@ -36,7 +36,11 @@ impl Reorder {
             };
             let waiting = reorder.waiting.entry(stored.id.to_owned()).or_default();
             match stored.kind {
-                KeyKind::Locator => waiting.locator.push_back(step.transition()),
+                KeyKind::Locator => {
+                    let transition = step.transition();
+                    reorder.bytes += transition.bytes();
+                    waiting.locator.push_back(transition);
+                }
                 KeyKind::Marker { slot } | KeyKind::Data { slot, .. } => {
                     let edge = step.to.map_or(Edge::Departure, |_| Edge::Arrival);
                     let half = Revision::of_marker(step.key.clone(), step.revision, edge);
