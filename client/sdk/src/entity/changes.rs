@@ -11,6 +11,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 
 use super::resume_token::Position;
 use super::stay::{End, Stay, Step};
+use super::trail::Trail;
 use super::{Change, Entity, EntityError, ResumeToken};
 use crate::seam::within;
 use crate::watch::OUTAGE_MIN;
@@ -46,6 +47,7 @@ struct Reader {
     /// After the last batch. `None`: a reset is due.
     position: Option<Position>,
     stay: Option<Stay>,
+    trail: Trail,
 }
 
 impl Entity {
@@ -82,6 +84,7 @@ impl Entity {
                 range,
                 position,
                 stay: None,
+                trail: Trail::default(),
             };
             reader.begin().await?;
             let batches = stream::unfold(reader, |mut reader| async { Some((reader.next().await, reader)) });
@@ -220,7 +223,10 @@ impl Reader {
 
     /// Goes to the next stay, and returns the changes on the way.
     async fn follow(&mut self, position: Position, end: End) -> Result<Vec<Change>, EntityError> {
-        let after = self.entity.position_after(position.slot, end.revision).await;
+        let after = self
+            .entity
+            .position_after(&mut self.trail, position.slot, end.revision)
+            .await;
         let after = match after.map_err(EntityError::from) {
             // The entity may be here, although the directory or a slot on its way is not.
             Err(error) if is_outage(&error) => self.entity.position_now().await.map(|_| None)?,
@@ -249,7 +255,7 @@ impl Reader {
     }
 
     fn reset(&mut self, now: Position) -> Batch {
-        self.position = Some(now);
+        (self.position, self.trail) = (Some(now), Trail::default());
         Batch {
             reset: true,
             ..self.batch(Vec::new(), now)

@@ -131,6 +131,25 @@ async fn only_a_compacted_position_is_reset() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_is_many_moves_behind_reads_their_history_once() {
+    const MOVES: usize = 24;
+    let (cluster, _sh, client) = three_regions().await;
+    let ann = client.entity("users", "ann").unwrap();
+    ann.put("m/1", "first").await.unwrap();
+    let from = token(&ann).await;
+    for region in REGIONS.into_iter().cycle().skip(1).take(MOVES) {
+        ann.move_to(region).await.unwrap();
+    }
+    ann.put("m/1", "last").await.unwrap();
+    let reader = cluster.client_from("z1").await.with_deadline(PATIENCE);
+    let read = reader.entity("users", "ann").unwrap();
+    let mut changes = read.changes("m/", Some(from)).await.unwrap();
+    assert_eq!(take(&mut changes, 1).await, ["m/1=last"]);
+    let requests = reader.stats().requests;
+    assert!(requests < 2 * MOVES as u64, "{requests} requests");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_command_line_and_json_list_and_then_follow() {
     let (cluster, sh, client) = three_regions().await;
     let ann = client.entity("users", "ann").unwrap();
