@@ -1,8 +1,9 @@
 //! The task that moves the batches of an SDK watch into a response stream, for every kind of watch.
 //!
-//! The call's account is charged for the queued batches, and through [meters](WatchMeter) for what the SDK holds. If
-//! either has no room, the relay ends the SDK's watch, waits for room, and opens it again after the last batch that was
-//! sent. So a backlog stays in the shards, and no relay waits for a pool in which it holds memory.
+//! The call's account is charged for the queued batches, and through [meters](WatchMeter) for what the SDK
+//! holds. If either has no room, the relay ends the SDK's watch, waits for room, and opens it again after the
+//! last batch that was sent. So a backlog stays in the shards, and no relay waits for a pool in which it
+//! holds memory.
 
 use std::future::ready;
 use std::pin::pin;
@@ -94,7 +95,8 @@ impl Relay {
         self.window.reserve(bytes).await
     }
 
-    /// Relays until the response stream is dropped, or ends it with an error. `room` is for the first changes.
+    /// Relays until the response stream is dropped, or ends it with an error. `room` is for the first
+    /// changes.
     pub(crate) fn spawn<S: Source>(self, source: S, watch: S::Watch, room: Option<Slot>) {
         tokio::spawn(async move { self.outbox.fill(self.run(source, watch, room)).await });
     }
@@ -159,7 +161,8 @@ impl Relay {
         next.await
     }
 
-    /// Reserves what the watch has last asked for, and prepays the meters with it. All relays take the pools in this order.
+    /// Reserves what the watch has last asked for, and prepays the meters with it. All relays take the pools
+    /// in this order.
     async fn wait_for_room(
         &self,
         source: &mut impl Source,

@@ -1,7 +1,7 @@
 //! Charges what the SDK holds for a watch to the account of its call.
 //!
-//! The SDK cannot wait for memory. So the meter remembers how much was asked for, and the relay reserves that before it
-//! opens the watch again.
+//! The SDK cannot wait for memory. So the meter remembers how much was asked for, and the relay reserves that
+//! before it opens the watch again.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -34,7 +34,8 @@ impl WatchMeter {
         })
     }
 
-    /// What a watch that is opened again should have. It is twice the peak, since a refusal cuts a long revision short.
+    /// What a watch that is opened again should have. It is twice the peak, since a refusal cuts a long
+    /// revision short.
     pub(crate) fn wanted_bytes(&self) -> usize {
         let peak_bytes = self.state().peak_bytes;
         (2 * peak_bytes).min(self.bytes_max().max(peak_bytes))

@@ -1,4 +1,5 @@
-//! Watches of an entity. One that is opened again starts with the whole state, which is read only once it has room.
+//! Watches of an entity. One that is opened again starts with the whole state, which is read only once it has
+//! room.
 
 use client::entity::{Change, Entity, EntityUpdate, EntityWatch, Pair};
 use godwit_budget::{Exhausted, Slot};

@@ -1,8 +1,8 @@
 //! Watching a whole collection: one watch of its slots and one of its directory, which [`Reorder`] combines.
 //!
 //! Both must start where no transaction is half seen, so a new watch starts from a snapshot. Both go on without the shards
-//! that are unavailable. A watch that begins meanwhile starts from a cut of the others. Only a clock could say where the
-//! lost shards stood at that moment, so it ends as compacted when one of them is back.
+//! that are unavailable. A watch that begins meanwhile starts from a cut of the others. Only a clock could
+//! say where the lost shards stood at that moment, so it ends as compacted when one of them is back.
 
 use std::time::Duration;
 
@@ -33,8 +33,9 @@ const PROBE_DELAY: Duration = Duration::from_millis(300);
 /// Where a watch of a collection begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CollectionFrom {
-    /// With the changes after the call. It takes a snapshot, of the available shards if some are not. The watch then
-    /// has no position in the others, and ends with [`WatchError::Compacted`] when one of them is back.
+    /// With the changes after the call. It takes a snapshot, of the available shards if some are not. The
+    /// watch then has no position in the others, and ends with [`WatchError::Compacted`] when one of them is
+    /// back.
     Now,
     /// With exactly the changes that this [`Collection::snapshot`] lacks.
     Snapshot(SnapshotToken),
@@ -298,7 +299,8 @@ impl CollectionWatch {
         }
     }
 
-    /// The two watches take turns, or a busy one would leave the other's events unmatched. `None`: nothing has come.
+    /// The two watches take turns, or a busy one would leave the other's events unmatched. `None`: nothing
+    /// has come.
     async fn receive(&mut self) -> Result<Option<Received>, WatchError> {
         let (client, lacking) = (&self.collection.client, &self.outage.ranges);
         let wanted = self.reorder.wanted();

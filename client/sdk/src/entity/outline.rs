@@ -1,7 +1,7 @@
 //! Outlines: arrivals and departures that come without their keys, since a feed drops those of a move.
 //!
-//! A host sends the marker's event and a placeholder for the keys, unless these are few or the host is of release 0.6. If
-//! the directory then shows a creation or a destruction, the feed reads that revision again.
+//! A host sends the marker's event and a placeholder for the keys, unless these are few or the host is of
+//! release 0.6. If the directory then shows a creation or a destruction, the feed reads that revision again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -76,8 +76,8 @@ pub(super) async fn reread(
 }
 
 impl Rereads {
-    /// Starts those of `wanted` that do not run yet. Returns whether some had to be left, so that the watch should take no
-    /// further events for the moment.
+    /// Starts those of `wanted` that do not run yet. Returns whether some had to be left, so that the watch
+    /// should take no further events for the moment.
     pub(super) fn start<'a>(
         &mut self,
         client: &Client,

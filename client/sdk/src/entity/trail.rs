@@ -67,7 +67,8 @@ impl Entity {
         })
     }
 
-    /// Reads the histories that the end of this stay needs. Those of `trail` stay if the locator has not changed since.
+    /// Reads the histories that the end of this stay needs. Those of `trail` stay if the locator has not
+    /// changed since.
     async fn read_trail(&self, mut trail: Trail, slot: Option<u32>, end: u64) -> Result<Trail, ReadError> {
         let (deadline, mut attempts) = (Deadline::new(&self.client), 0);
         while !deadline.left().is_zero() {

@@ -1,7 +1,7 @@
 //! Memory accounting for the watches that a host runs for its callers.
 //!
-//! A watch asks before it keeps events, and never waits for memory: if it gets none, it drops them and ends with
-//! [`WatchError::NoMemory`](super::WatchError::NoMemory). Its position is still before them.
+//! A watch asks before it keeps events, and never waits for memory: if it gets none, it drops them and ends
+//! with [`WatchError::NoMemory`](super::WatchError::NoMemory). Its position is still before them.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub(crate) struct Charge {
 }
 
 impl Client {
-    /// For hosts: a handle whose watches count what they hold. `received` has the events that are not yet handed out, and
-    /// `reordered` those of a collection that wait for other shards.
+    /// For hosts: a handle whose watches count what they hold. `received` has the events that are not yet
+    /// handed out, and `reordered` those of a collection that wait for other shards.
     #[doc(hidden)]
     #[must_use]
     pub fn with_watch_meters(&self, received: Arc<dyn Meter>, reordered: Arc<dyn Meter>) -> Self {

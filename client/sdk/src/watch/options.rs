@@ -227,7 +227,8 @@ pub enum WatchError {
         /// What was not understood.
         message: String,
     },
-    /// For hosts: the client's meter has no room for the next events. A new watch can resume from the position.
+    /// For hosts: the client's meter has no room for the next events. A new watch can resume from the
+    /// position.
     #[doc(hidden)]
     #[error("there is no memory for the events of the watch")]
     NoMemory,

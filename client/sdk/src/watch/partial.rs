@@ -23,7 +23,8 @@ impl Watch {
         self
     }
 
-    /// Counts these ranges as lacking from the start. Their parts have no position, so they begin at the present.
+    /// Counts these ranges as lacking from the start. Their parts have no position, so they begin at the
+    /// present.
     pub(crate) fn without_position_in(mut self, ranges: &[KeyRange]) -> Self {
         for part in self.parts.values_mut().filter(|part| part.lies_in(ranges)) {
             (part.after, part.down_since) = (None, Some(Duration::ZERO));

@@ -1,7 +1,8 @@
-//! Finds the large *edges* among a shard's changes: an entity's keys in the revision that creates or deletes its marker.
+//! Finds the large *edges* among a shard's changes: an entity's keys in the revision that creates or deletes
+//! its marker.
 //!
-//! Most belong to a move, which the feeds of entities drop. A shard cannot tell a move from a creation or a destruction,
-//! so a watch may ask for an *outline* of each, and reads again the few that it needs.
+//! Most belong to a move, which the feeds of entities drop. A shard cannot tell a move from a creation or a
+//! destruction, so a watch may ask for an *outline* of each, and reads again the few that it needs.
 
 use bytes::Bytes;
 use client::entity::layout::{self, KeyKind};

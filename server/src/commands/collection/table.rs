@@ -56,9 +56,7 @@ fn advise(error: &EntityError) {
     if let EntityError::Read(ReadError::Compacted { .. }) | EntityError::Watch(WatchError::Compacted { .. }) =
         error
     {
-        notice(
-            "this position is older than the retention period or a restore, or from an outage; scan again with --print-snapshot",
-        );
+        notice("the changes since this position are not all known; scan again with --print-snapshot");
     }
 }
 

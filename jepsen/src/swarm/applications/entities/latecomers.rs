@@ -1,4 +1,5 @@
-//! Watches of the collection that begin during an outage, and are resumed by token until they are told to start again.
+//! Watches of the collection that begin during an outage, and are resumed by token until they are told to
+//! start again.
 //!
 //! They have no listing, so a key's first event may be any. The later ones must follow it.
 
