@@ -45,7 +45,7 @@ fn methods_in(path: &Path) -> Vec<String> {
 }
 
 pub(super) fn all_methods() -> Vec<String> {
-    ["../client/proto", "../raft", "../api"]
+    ["../client/proto", "../raft", "../api", "../controller/control"]
         .iter()
         .flat_map(|directory| methods_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory)))
         .collect()
@@ -67,6 +67,11 @@ pub(super) async fn is_denied(channel: &Channel, path: &str) -> bool {
 fn every_method_has_a_row() {
     let methods = all_methods();
     assert!(methods.len() > 80, "{methods:?}");
+    // A `.proto` file that has moved would otherwise drop out of these tests unnoticed.
+    for package in ["v1", "store.v1", "peer", "keyspace", "control"] {
+        let prefix = format!("/godwit.{package}.");
+        assert!(methods.iter().any(|path| path.starts_with(&prefix)), "{prefix}");
+    }
     for path in methods {
         assert_eq!(
             of_path(&path).expect(&path) == Need::Nothing,
