@@ -74,18 +74,22 @@ impl Carrier {
 
     /// False: the attempt had no effect, and another must follow.
     pub(super) async fn commit(&mut self, attempt: &Attempt, terms: Terms) -> Result<bool, Failure> {
-        let unpacks = terms.staged.is_some();
-        let is_inline = !unpacks && terms.mark.as_ref().is_some_and(|mark| mark.carries);
+        let load = match terms.staged.is_some() {
+            true => Load::Staged,
+            false if terms.mark.as_ref().is_some_and(|mark| mark.carries) => Load::Inline,
+            false => Load::Nothing,
+        };
         let is_done = match self.retries.commit(attempt, terms).await {
-            Err(failure) if is_inline && is_too_large(&failure) => {
+            Ok(committed) => committed.is_some(),
+            Err(failure) => {
+                load.fall_back(failure)?;
                 self.exceeds_limits = true;
                 self.retries = Retries::new(Deadline::new(&self.client), Contender::Queuing);
                 false
             }
-            outcome => outcome?.is_some(),
         };
         self.conflicts += u32::from(!is_done);
-        self.copy.take_if(|_| is_done && unpacks);
+        self.copy.take_if(|_| is_done && load == Load::Staged);
         Ok(is_done)
     }
 
@@ -117,6 +121,36 @@ impl Carrier {
 impl Drop for Carrier {
     fn drop(&mut self) {
         self.discard();
+    }
+}
+
+/// How a transaction carries an entity's keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Nothing,
+    Inline,
+    Staged,
+}
+
+impl Load {
+    /// Takes the failure of a commit. `Ok`: a staged copy may succeed instead.
+    fn fall_back(self, failure: Failure) -> Result<(), Failure> {
+        match self {
+            Self::Inline if is_too_large(&failure) => Ok(()),
+            // The entity has outgrown one revision during the copy, or its source has no memory to delete it.
+            Self::Staged => Err(uncopyable_if_too_large(failure)),
+            Self::Inline | Self::Nothing => Err(failure),
+        }
+    }
+}
+
+fn uncopyable_if_too_large(failure: Failure) -> Failure {
+    match is_too_large(&failure) {
+        true => Failure {
+            end: End::Uncopyable,
+            ..failure
+        },
+        false => failure,
     }
 }
 
@@ -194,16 +228,7 @@ pub(crate) async fn carry_request_ids(
         with_request_ids: true,
         ..Validate::default()
     });
-    let exported = deadline
-        .send(export)
-        .await
-        .map_err(|failure| match is_too_large(&failure) {
-            true => Failure {
-                end: End::Uncopyable,
-                ..failure
-            },
-            false => failure,
-        });
+    let exported = deadline.send(export).await.map_err(uncopyable_if_too_large);
     let reply::Result::RequestIds(request_ids) = exported?.result else {
         return Err(misread());
     };
@@ -214,4 +239,26 @@ pub(crate) async fn carry_request_ids(
         .cloned()
         .unwrap_or_default();
     Ok(deadline.marked(EntityWrite { request_ids, ..mark }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_staged_copy_that_is_too_large_leads_to_an_own_shard() {
+        let end = |load: Load, refusal| {
+            let outcome = load.fall_back(Failure::refused(refusal, "refused"));
+            outcome.err().map(|failure| failure.end)
+        };
+        assert_eq!(end(Load::Inline, Refusal::TooLarge), None);
+        assert_eq!(end(Load::Staged, Refusal::TooLarge), Some(End::Uncopyable));
+        for (load, refusal) in [
+            (Load::Nothing, Refusal::TooLarge),
+            (Load::Inline, Refusal::Denied),
+            (Load::Staged, Refusal::Denied),
+        ] {
+            assert_eq!(end(load, refusal), Some(End::Refused(refusal)));
+        }
+    }
 }
