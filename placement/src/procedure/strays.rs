@@ -1,9 +1,9 @@
 //! Debris: replicas that exist without being wanted; and replicas that are wanted and were never made.
 //!
 //! An order that was delayed until after its migration ended can leave an empty replica behind, or a learner if
-//! the controller was of release 0.6. While a
-//! shard has no migration under way, everything that the log does not know is debris, because a member enters the log's
-//! copy no later than its migration ends. A voter is never debris: the log is then behind the shard, and must not act.
+//! the controller was of release 0.6. While a shard has no migration under way, everything that the log does
+//! not know is debris, because a member enters the log's copy no later than its migration ends. A voter is
+//! never debris: the log is then behind the shard, and must not act.
 //!
 //! A host that was down when a shard began, or when it was split off another, comes back without its replica, and gets an
 //! empty one. A replica that has voted or acknowledged anything must never be made anew: whether it has is known to its

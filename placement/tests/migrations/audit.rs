@@ -96,7 +96,6 @@ impl Audit {
             };
             let members = group.membership.members();
             for disk in disks.values() {
-                // A delayed order may add a destroyed learner back; a voter, or a member that the log knows, never.
                 let mut doomed = disk.tombstones.intersection(&members);
                 let lost = doomed.find(|id| group.membership.has(**id) || shard.replicas.contains_key(id));
                 // A recovery marks a member that was never made as destroyed, so that it never will be.
