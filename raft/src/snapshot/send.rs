@@ -245,7 +245,15 @@ impl Outgoing {
         let opened = self.peers.env().background(move || machine.export()).await;
         let (group, host) = (self.group, self.host);
         let opened = opened.inspect_err(|error| self.note_unreadable(error));
-        let source = opened.map_err(|e| StorageError::read_snapshot(None, storage_source(&e)))?;
+        let source = match opened {
+            Ok(source) => source,
+            // openraft would stop the replica for a storage error. After this one it backs off and repeats.
+            Err(fault @ MachineFault::Storage(_)) => return Err(Unreachable::new(&fault).into()),
+            Err(fault) => {
+                let error = StorageError::read_snapshot(None, storage_source(&fault));
+                return Err(SendError::StorageError(error));
+            }
+        };
         tracing::debug!(
             group = self.group,
             to = self.to,

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::delivery::{INSTALL_TIMEOUT, PROGRESS_TIMEOUT};
 use super::receive::Acks;
-use super::send::Outgoing;
+use super::send::{Outgoing, SendError};
 use crate::conformance::{Stores, test_env, test_transfers};
 use crate::convert::Mark;
 use crate::env::{Connecting, Connector, Env, IoStream};
@@ -28,7 +28,7 @@ use crate::proto::{SnapshotAck, SnapshotFrame};
 use crate::state_machine::{Cell, FlushGate};
 use crate::test_cluster::{Cluster, PATIENCE, options, until};
 use crate::types::{LeaderId, LogId, Position, Vote};
-use crate::{Machine, SnapshotCounts};
+use crate::{Captured, Imported, Machine, MachineFault, SnapshotCounts, SnapshotSink, SnapshotSource};
 
 pub(super) const SHARD_BYTES: u64 = 1_000_000;
 
@@ -223,6 +223,58 @@ async fn a_copy_arrives_although_no_connection_lasts_for_one_frame() {
     let (stores, (receiver, service)) = (Stores::new(), receiver().await);
     let script = vec![Far::Breaking(service.clone()), Far::Down, Far::Breaking(service)];
     assert_installs(outgoing(&stores, 1, script), &receiver).await;
+    receiver.end().await;
+}
+
+/// A machine whose disk fails.
+struct Unreadable;
+
+fn failed<T>() -> Result<T, MachineFault> {
+    Err(MachineFault::Storage("a read failed".into()))
+}
+
+impl Machine for Unreadable {
+    fn apply(&self, _: Position, _: Option<&Bytes>, _: bool) -> Result<crate::Response, MachineFault> {
+        failed()
+    }
+
+    fn mark(&self) -> Option<Bytes> {
+        None
+    }
+
+    fn capture(&self, _: Bytes) -> Result<Box<dyn Captured>, MachineFault> {
+        failed()
+    }
+
+    fn dirty_bytes(&self) -> u64 {
+        0
+    }
+
+    fn export(&self) -> Result<Box<dyn SnapshotSource>, MachineFault> {
+        failed()
+    }
+
+    fn begin_import(&self) -> Result<Box<dyn SnapshotSink>, MachineFault> {
+        failed()
+    }
+
+    fn install(&self, _: Imported, _: Bytes) -> Result<(), MachineFault> {
+        failed()
+    }
+}
+
+/// A storage error would stop the sender's replica, and with the placement group's its host.
+#[tokio::test]
+async fn a_state_that_cannot_be_read_fails_only_its_transfer() {
+    let (stores, (receiver, service)) = (Stores::new(), receiver().await);
+    let budget = crate::backlog::UnsavedBudget::new(u64::MAX);
+    let outgoing = Outgoing {
+        cell: Cell::open(Arc::new(Unreadable), FlushGate::Open, test_env(), budget).unwrap(),
+        ..outgoing(&stores, 1, vec![Far::Sound(service)])
+    };
+    let error = outgoing.send(&mut None).await.unwrap_err();
+    assert!(error.to_string().contains("a read failed"), "{error}");
+    assert!(matches!(error, SendError::Unreachable(_)), "{error}");
     receiver.end().await;
 }
 
