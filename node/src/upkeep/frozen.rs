@@ -19,6 +19,8 @@ pub(crate) async fn keep_frozen(host: Host, replicas: Replicas) {
                 Ok(()) => neighbours.frozen(),
                 Err(e) if e.is_harmless() => {}
                 Err(_) if replicas.stop_if_damaged(local.group.id()).await => {}
+                // It has failed a read, and has been destroyed meanwhile.
+                Err(_) if local.disk.failure().is_some() => {}
                 Err(e) => {
                     return host.fail(HostFailure::Replica {
                         shard: local.group.id(),

@@ -105,7 +105,12 @@ pub(crate) async fn keep_checkpoints(host: Host, replicas: Replicas) {
             dirty.insert(replica.shard, (Instant::now(), replica.bytes));
             garbage_since.remove(&replica.shard);
             saved.push(replica.shard);
+            let disk = host.shard(replica.shard).map(|local| local.disk);
             match checkpoint(&host, replica.shard, now.elapsed()).await {
+                // The replica may have been destroyed meanwhile, so only its disk still shows the cause.
+                Err(_) if disk.as_ref().is_some_and(|disk| disk.failure().is_some()) => {
+                    replicas.stop_if_damaged(replica.shard).await;
+                }
                 Err(e) if !e.is_harmless() => {
                     replica_failed(&host, &replicas, replica.shard, e.to_string()).await
                 }
