@@ -22,6 +22,7 @@ mod create;
 mod entities;
 mod format;
 mod history;
+mod join;
 mod keyspace;
 mod manifest;
 mod merge;

@@ -6,16 +6,17 @@
 //! A single entity is read and written through its API, wherever it is now. Whole collections are restored as stored
 //! keys, like any other range.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use client::entity::{Entity, EntityError, layout};
-use client::{Client, Expiry, KeyRange, KeyValue, ReadError, Scan};
+use client::{Client, Expiry, KeyRange, KeyValue};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::entities::{self, SavedEntity};
+use crate::join::{Join, Live};
 use crate::manifest::intersection;
 use crate::merge::{Merged, ReadRunError};
 use crate::restore::{Restore, RestoreError, RestoreOptions, warn_of_leases};
@@ -104,7 +105,7 @@ pub fn compare_part<'a>(
 ) -> LocalBoxFuture<'a, Result<Differences, RestoreError>> {
     Box::pin(async move {
         let client = client.with_user(Client::RESTORE_USER);
-        let tally = Join::new(&client, chain, selection, None).run().await?;
+        let tally = Pass::new(&client, chain, selection, None).run().await?;
         Ok(tally.differences)
     })
 }
@@ -136,7 +137,7 @@ async fn refuse_newer(client: &Client, chain: &Chain, selection: &Selection) -> 
         newer: NewerKeys::Delete,
         ..selection.clone()
     };
-    match Join::new(client, chain, &exact, None)
+    match Pass::new(client, chain, &exact, None)
         .run()
         .await?
         .differences
@@ -207,11 +208,11 @@ pub fn restore_part<'a>(
             outdated,
             written: AtomicU64::new(0),
         };
-        let mut join = Join::new(client, chain, selection, Some(&writer));
-        join.outdated = Some(&writer.outdated);
-        let tally = join.run().await?;
+        let mut pass = Pass::new(client, chain, selection, Some(&writer));
+        pass.outdated = Some(&writer.outdated);
+        let tally = pass.run().await?;
         progress("comparing the cluster with the backup".to_owned());
-        let after = Join { writer: None, ..join }.run().await?;
+        let after = Pass { writer: None, ..pass }.run().await?;
         if let Part::Prefix(prefix) = &selection.part {
             entities::merge_copies(client, &after.other_markers).await?;
             entities::repair_all(client, chain, prefix, progress).await?;
@@ -249,7 +250,8 @@ impl Tally {
     }
 }
 
-struct Join<'a> {
+/// One join of a part, which counts its differences and may write them.
+struct Pass<'a> {
     client: &'a Client,
     chain: &'a Chain,
     selection: &'a Selection,
@@ -259,7 +261,7 @@ struct Join<'a> {
     outdated: Option<&'a BTreeSet<Vec<u8>>>,
 }
 
-impl<'a> Join<'a> {
+impl<'a> Pass<'a> {
     fn new(
         client: &'a Client,
         chain: &'a Chain,
@@ -289,8 +291,7 @@ impl<'a> Join<'a> {
         let known = shards.filter(|shard| !chain.lacks(shard));
         let joins = known.map(|shard| intersection(shard, &range)).map(async |range| {
             let saved = Merged::of_range(chain, &range)?;
-            let scan = Box::new(self.client.scan(range.clone(), usize::MAX));
-            self.join(saved, Live::Keys { scan, rest: range }).await
+            self.join(saved, Target::Keys(range)).await
         });
         let tallies = stream::iter(joins).buffer_unordered(SHARDS_AT_ONCE);
         tallies
@@ -300,18 +301,16 @@ impl<'a> Join<'a> {
 
     async fn run_entity(&self, chain: &Chain, entity: Entity) -> Result<Tally, RestoreError> {
         let saved = SavedEntity::find(chain, &entity)?;
-        let live = Live::Entity {
+        let target = Target::Entity {
             entity: entity.clone(),
             marker: saved.as_ref().map(|it| it.marker.clone()).unwrap_or_default(),
-            page: VecDeque::new(),
-            next: Some(Bytes::new()),
         };
         let Some(saved) = saved else {
             let tally = Self {
                 writer: None,
                 ..*self
             }
-            .join(std::iter::empty(), live)
+            .join(std::iter::empty(), target)
             .await?;
             if self.selection.is_exact() && self.writer.is_some() {
                 entity.destroy().await?;
@@ -321,42 +320,39 @@ impl<'a> Join<'a> {
         if self.writer.is_some() {
             saved.create(&entity).await?;
         }
-        self.join(saved.pairs(chain)?, live).await
+        self.join(saved.pairs(chain)?, target).await
     }
 
     async fn join(
         &self,
-        mut saved: impl Iterator<Item = Result<KeyValue, ReadRunError>>,
-        mut live: Live,
+        saved: impl Iterator<Item = Result<KeyValue, ReadRunError>>,
+        target: Target,
     ) -> Result<Tally, RestoreError> {
+        let live = match &target {
+            Target::Keys(range) => Live::of_keys(self.client, range.clone()),
+            Target::Entity { entity, .. } => Live::of_entity(entity),
+        };
+        let mut join = Join::open(saved, live).await?;
         let (mut tally, mut pending, mut bytes) = (Tally::default(), Vec::new(), 0);
-        let (mut was, mut is) = (saved.next().transpose()?, live.next(self.client).await?);
         let mut marker = Bytes::new();
-        while let Some(key) = was.iter().chain(&is).map(|pair| &pair.key).min().cloned() {
-            let (old, new) = (was.take_if(|it| it.key == key), is.take_if(|it| it.key == key));
-            if old.is_some() {
-                if entities::is_marker(&key) {
-                    marker = key.clone();
-                }
-                was = saved.next().transpose()?;
+        while let Some((key, old, new)) = join.next().await? {
+            if old.is_some() && entities::is_marker(&key) {
+                marker = key.clone();
             }
-            if new.is_some() {
-                is = live.next(self.client).await?;
-            }
-            let absence = match &live {
-                Live::Keys { .. } => self.absence(&key, &marker),
-                Live::Entity { marker, .. } => self.absence(marker, marker),
+            let absence = match &target {
+                Target::Keys(_) => self.absence(&key, &marker),
+                Target::Entity { marker, .. } => self.absence(marker, marker),
             };
             if let Some(write) = self.compare(old, new, absence, &mut tally) {
                 bytes += write.key.len() + write.value.len();
                 pending.push(write);
             }
             if bytes >= PENDING_BYTES_MAX || pending.len() >= PENDING_PAIRS_MAX {
-                self.write(&live, std::mem::take(&mut pending)).await?;
+                self.write(&target, std::mem::take(&mut pending)).await?;
                 bytes = 0;
             }
         }
-        self.write(&live, pending).await?;
+        self.write(&target, pending).await?;
         Ok(tally)
     }
 
@@ -436,9 +432,9 @@ impl<'a> Join<'a> {
         matches!(expiry, Expiry::Restored { ttl, .. } if ttl.is_zero())
     }
 
-    async fn write(&self, live: &Live, versions: Vec<KeyValue>) -> Result<(), RestoreError> {
+    async fn write(&self, target: &Target, versions: Vec<KeyValue>) -> Result<(), RestoreError> {
         let Some(writer) = self.writer else { return Ok(()) };
-        let Live::Entity { entity, .. } = live else {
+        let Target::Entity { entity, .. } = target else {
             return writer.write_versions(versions.into_iter().map(Ok)).await;
         };
         let write = async |pair: KeyValue| {
@@ -464,57 +460,12 @@ enum Absence {
     Doubtful,
 }
 
-/// The cluster's side of a join, in key order.
-enum Live {
-    Keys {
-        scan: Box<Scan>,
-        /// The keys that have not been returned yet.
-        rest: KeyRange,
-    },
+/// What a join reads and writes in the cluster.
+enum Target {
+    Keys(KeyRange),
     Entity {
         entity: Entity,
         /// The saved one; empty if there is none.
         marker: Bytes,
-        page: VecDeque<KeyValue>,
-        next: Option<Bytes>,
     },
-}
-
-impl Live {
-    async fn next(&mut self, client: &Client) -> Result<Option<KeyValue>, RestoreError> {
-        match self {
-            Self::Keys { scan, rest } => {
-                let pair = match Scan::next(scan).await {
-                    // A long restore outlasts the revision at which its scan began.
-                    Err(ReadError::Compacted { .. }) => {
-                        **scan = client.scan(rest.clone(), usize::MAX);
-                        Scan::next(scan).await?
-                    }
-                    pair => pair?,
-                };
-                if let Some(pair) = &pair {
-                    rest.start = [&pair.key[..], &[0]].concat().into();
-                }
-                Ok(pair)
-            }
-            Self::Entity {
-                entity, page, next, ..
-            } => {
-                while page.is_empty()
-                    && let Some(start) = next.take()
-                {
-                    let end = Bytes::new();
-                    let read = entity.scan(KeyRange { start, end }, 0).await?;
-                    *next = read.next;
-                    page.extend(read.pairs.into_iter().map(|pair| KeyValue {
-                        key: pair.key,
-                        value: pair.value,
-                        expires_at_ms: pair.expires_at_ms,
-                        ..KeyValue::default()
-                    }));
-                }
-                Ok(page.pop_front())
-            }
-        }
-    }
 }

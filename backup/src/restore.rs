@@ -19,6 +19,7 @@ use super::{
     Closure, Progress, SHARDS_AT_ONCE,
     batch::{Batched, PUTS_AT_ONCE, Room, write_batch},
     chain::Chain,
+    join::{Join, Live},
     merge::{Merged, ReadRunError},
 };
 
@@ -354,28 +355,20 @@ impl Restore<'_> {
 
     /// Holds the cluster's keys of one shard of the backup against it.
     async fn compare(&self, shard: usize) -> Result<Compared, RestoreError> {
-        let mut expected = Merged::open(self.chain, shard)?;
-        let mut scan = self.client.scan(self.chain.shards()[shard].range(), usize::MAX);
+        let live = Live::of_keys(self.client, self.chain.shards()[shard].range());
+        let mut join = Join::open(Merged::open(self.chain, shard)?, live).await?;
         let mut compared = Compared::default();
-        let mut held = scan.next().await?;
-        while let Some(pair) = expected.next().transpose()? {
-            if self.is_skipped(&pair) {
-                compared.skipped += u64::from(pair.lease > 0);
-                continue;
+        while let Some((_, mut saved, found)) = join.next().await? {
+            if let Some(skipped) = saved.take_if(|pair| self.is_skipped(pair)) {
+                compared.skipped += u64::from(skipped.lease > 0);
             }
-            while let Some(before) = held.take_if(|held| held.key < pair.key) {
-                compared.add_other(&before);
-                held = scan.next().await?;
+            match (saved, found) {
+                (Some(pair), found) => {
+                    compared.add_pair(&pair, self.client.restored_expiry(pair.expiry()), found.as_ref());
+                }
+                (None, Some(found)) => compared.add_other(&found),
+                (None, None) => {}
             }
-            let found = held.take_if(|held| held.key == pair.key);
-            compared.add_pair(&pair, self.client.restored_expiry(pair.expiry()), found.as_ref());
-            if found.is_some() {
-                held = scan.next().await?;
-            }
-        }
-        while let Some(after) = held {
-            compared.add_other(&after);
-            held = scan.next().await?;
         }
         Ok(compared)
     }
