@@ -1,51 +1,19 @@
-//! Restoring over entities that have moved since the backup.
-//!
-//! Their pairs are written under the slot that they were saved in. An entity that is now in another slot would exist
-//! twice, so it is first moved back. One that was saved as deleted and exists again would lose its locator to the
-//! tombstone, so that is left out. A move that was under way at the start leaves a copy, which is merged at the end.
+//! Entities in a restore: finding one in a backup, and repairing a collection whose markers and locators disagree.
 //!
 //! A partial restore point shows only some entities of a collection. The others keep their keys and their locators.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use client::entity::layout::{self, KeyKind, StoredKey};
-use client::entity::{Entity, EntityError, Mismatch, Moved};
+use client::entity::layout::{self, KeyKind};
+use client::entity::{Collection, Entity, EntityError, Mismatch};
 use client::{Client, KeyRange, KeyValue};
-use futures_util::future::try_join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::Progress;
 use crate::chain::Chain;
 use crate::closure::SLOTS;
-use crate::manifest::intersection;
 use crate::merge::{Merged, ReadRunError};
 use crate::restore::RestoreError;
-
-const ENTITIES_AT_ONCE: usize = 64;
-
-/// Moves the entities of `range` back, and returns the keys of the tombstones that must not be written.
-pub(crate) async fn reconcile(
-    client: &Client,
-    chain: &Chain,
-    range: &KeyRange,
-) -> Result<BTreeSet<Vec<u8>>, RestoreError> {
-    let mut outdated = BTreeSet::new();
-    for shard in chain.overlapping(range) {
-        let saved = Merged::of_range(chain, &intersection(shard, range))?.filter_map(|pair| {
-            pair.map(|pair| Saved::of(client, &pair.key, pair.expires_at_ms))
-                .transpose()
-        });
-        let mut checks = stream::iter(saved)
-            .err_into::<RestoreError>()
-            .map_ok(Saved::reconcile)
-            .try_buffer_unordered(ENTITIES_AT_ONCE);
-        while let Some(tombstone) = checks.next().await {
-            outdated.extend(tombstone?);
-        }
-    }
-    Ok(outdated)
-}
 
 /// Whether a partial restore point may lack entities of the collection.
 pub(crate) fn is_incomplete(chain: &Chain, collection: &str) -> bool {
@@ -75,36 +43,23 @@ pub(crate) fn is_marker(key: &[u8]) -> bool {
     layout::parse(key).is_some_and(|key| matches!(key.kind, KeyKind::Marker { .. }))
 }
 
-/// Takes the markers that the backup lacks. One that its locator does not name is of an entity that moved after
-/// [`reconcile`]. Moving the restored copy onto it leaves one entity, with the saved values and any newer keys.
-pub(crate) async fn merge_copies(client: &Client, markers: &[Vec<u8>]) -> Result<(), RestoreError> {
-    if markers.is_empty() {
-        return Ok(());
-    }
-    for keys in markers.chunks(ENTITIES_AT_ONCE) {
-        let merges = Vec::from_iter(
-            keys.iter()
-                .filter_map(|key| Saved::of(client, key, 0))
-                .map(Saved::merge),
-        );
-        try_join_all(merges).await?;
-    }
-    Ok(())
-}
-
-/// Reconciles markers and locators, of which a partial backup may have only one. The keys are restored even if that fails.
+/// Follows a restore into an empty cluster, whose backup may have only the marker or only the locator of an entity. The
+/// keys are restored even if that fails.
 pub(crate) async fn repair_all(
     client: &Client,
     chain: &Chain,
-    prefix: &[u8],
     progress: Progress<'_>,
 ) -> Result<(), RestoreError> {
-    client.refresh_map().await.map_err(EntityError::Read)?;
-    for name in collections_in(client, prefix) {
-        if let Err(error) = repair(client, chain, &name, progress).await {
-            progress(format!(
-                "warning: the collection {name} was not checked: {error}; run `godwit collection check {name} --repair`"
-            ));
+    client.refresh_map().await?;
+    for name in client.collection_names() {
+        let keyless = repair(client, &name, progress).await;
+        // Their keys still exist in the region that was lost, or in an earlier point.
+        if is_incomplete(chain, &name) {
+            warn_of_keyless(&name, keyless.len(), progress);
+            continue;
+        }
+        for id in keyless {
+            repair_one(&client.collection(&name)?, (&name, &id), Mismatch::Lost, progress).await;
         }
     }
     Ok(())
@@ -117,42 +72,57 @@ pub(crate) fn collections_in(client: &Client, prefix: &[u8]) -> Vec<String> {
     names
 }
 
-async fn repair(
-    client: &Client,
-    chain: &Chain,
-    name: &str,
-    progress: Progress<'_>,
-) -> Result<(), EntityError> {
-    let mut keyless = 0_u64;
-    let (collection, mut next) = (client.collection(name)?, Some(String::new()));
-    while let Some(start) = next {
-        let checked = collection.check(&start).await?;
-        for (id, mismatch) in checked.mismatches {
-            // Its keys still exist in the region that was lost, or in an earlier point.
-            if mismatch == Mismatch::Lost && is_incomplete(chain, name) {
-                keyless += 1;
-                continue;
+/// Returns the ids that are listed without their keys, and repairs all other mismatches. A failure is only a warning.
+pub(crate) async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> BTreeSet<String> {
+    let mut keyless = BTreeSet::new();
+    let checking = async {
+        let (collection, mut next) = (client.collection(name)?, Some(String::new()));
+        while let Some(start) = next {
+            let checked = collection.check(&start).await?;
+            for (id, mismatch) in checked.mismatches {
+                if mismatch == Mismatch::Lost {
+                    keyless.insert(id);
+                } else {
+                    repair_one(&collection, (name, &id), mismatch, progress).await;
+                }
             }
-            let warn = |text: String| {
-                progress(format!(
-                    "warning: the entity {name}/{}: {text}",
-                    id.escape_debug()
-                ))
-            };
-            match collection.repair(&id).await {
-                Ok(repairs) => repairs.iter().for_each(|repair| warn(repair.to_string())),
-                Err(error) => warn(format!("{mismatch}; it was not repaired: {error}")),
-            }
+            next = checked.next;
         }
-        next = checked.next;
-    }
-    if keyless > 0 {
+        Ok::<_, EntityError>(())
+    };
+    if let Err(error) = checking.await {
         progress(format!(
-            "warning: entities of the collection {name} that are listed without their keys: {keyless}. Restore each \
+            "warning: the collection {name} was not checked: {error}; run `godwit collection check {name} --repair`"
+        ));
+    }
+    keyless
+}
+
+async fn repair_one(
+    collection: &Collection,
+    (name, id): (&str, &str),
+    mismatch: Mismatch,
+    progress: Progress<'_>,
+) {
+    let warn = |text: String| {
+        progress(format!(
+            "warning: the entity {name}/{}: {text}",
+            id.escape_debug()
+        ))
+    };
+    match collection.repair(id).await {
+        Ok(repairs) => repairs.iter().for_each(|repair| warn(repair.to_string())),
+        Err(error) => warn(format!("{mismatch}; it was not repaired: {error}")),
+    }
+}
+
+pub(crate) fn warn_of_keyless(name: &str, count: usize, progress: Progress<'_>) {
+    if count > 0 {
+        progress(format!(
+            "warning: entities of the collection {name} that are listed without their keys: {count}. Restore each \
              from a whole point with --entity, or remove them with `godwit collection check {name} --repair`"
         ));
     }
-    Ok(())
 }
 
 /// Whether an entity is listed without its keys, as a partial point may leave it. It cannot be read then.
@@ -234,58 +204,5 @@ impl SavedEntity {
             }
         }
         Ok(())
-    }
-}
-
-/// A marker or a tombstone.
-struct Saved {
-    entity: Entity,
-    key: Vec<u8>,
-    /// `None` for a tombstone.
-    slot: Option<u32>,
-}
-
-impl Saved {
-    fn of(client: &Client, key: &[u8], expires_at_ms: u64) -> Option<Self> {
-        let StoredKey { collection, id, kind } = layout::parse(key)?;
-        let slot = match kind {
-            KeyKind::Marker { slot } => Some(slot),
-            KeyKind::Locator if expires_at_ms > 0 => None,
-            KeyKind::Locator | KeyKind::Data { .. } => return None,
-        };
-        Some(Self {
-            entity: client.entity(collection, id).ok()?,
-            key: key.to_vec(),
-            slot,
-        })
-    }
-
-    async fn merge(self) -> Result<(), RestoreError> {
-        match (self.slot, self.reconcile().await) {
-            (Some(slot), Err(RestoreError::EntityElsewhere { name })) => {
-                Err(RestoreError::EntityTwice { name, slot })
-            }
-            (_, outcome) => outcome.map(drop),
-        }
-    }
-
-    /// Returns the key if it is an outdated tombstone.
-    async fn reconcile(self) -> Result<Option<Vec<u8>>, RestoreError> {
-        let Self { entity, key, slot } = self;
-        let now = match entity.locate().await {
-            Ok(Some(now)) if Some(now.slot) != slot => now.slot,
-            Ok(_) | Err(EntityError::UnknownCollection { .. }) => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
-        let Some(slot) = slot else { return Ok(Some(key)) };
-        match entity.copy_between(now, slot).await {
-            Ok(Moved::Done | Moved::AlreadyThere) => Ok(None),
-            Ok(Moved::Absent | Moved::Pinned | Moved::TooLarge) | Err(EntityError::Invalid { .. }) => {
-                Err(RestoreError::EntityElsewhere {
-                    name: entity.name().to_owned(),
-                })
-            }
-            Err(error) => Err(error.into()),
-        }
     }
 }

@@ -19,11 +19,13 @@ mod changes;
 mod closure;
 mod compare;
 mod create;
+mod directory;
 mod entities;
 mod format;
 mod history;
 mod join;
 mod keyspace;
+mod listings;
 mod manifest;
 mod merge;
 mod offline;
@@ -53,7 +55,7 @@ pub use part::{Differences, NewerKeys, Part, Selection, check_newer_keys, compar
 pub use passes::MergeError;
 pub use private::{create_private_directory, create_private_file};
 pub use restore::{
-    RESTORED_LEASE_TTL, RestoreError, RestoreOptions, Restored, refuse_keys, restore, restore_with,
+    Obstacle, RESTORED_LEASE_TTL, RestoreError, RestoreOptions, Restored, refuse_keys, restore, restore_with,
 };
 pub use settings::write_settings;
 pub use stream::{StreamError, pack, unpack};

@@ -3,10 +3,9 @@
 //! Only differences are written. So watchers see no event for an unchanged key, a dry run is the same join without
 //! writes, and an interrupted restore continues when it is repeated. A [`Closure`] hides the steps.
 //!
-//! A single entity is read and written through its API, wherever it is now. Whole collections are restored as stored
-//! keys, like any other range.
+//! A single entity is read and written through its API, wherever it is now. The entities of a whole collection are first
+//! [brought to their saved slots](crate::directory), and their stored keys are then joined like any other range.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use client::{Client, Expiry, KeyRange, KeyValue};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use crate::directory::Directories;
 use crate::entities::{self, SavedEntity};
 use crate::join::{Join, Live};
 use crate::manifest::intersection;
@@ -95,6 +95,19 @@ impl Differences {
     pub fn writes(&self) -> u64 {
         self.added + self.changed + self.deleted
     }
+
+    fn plus(self, more: Self) -> Self {
+        Self {
+            added: self.added + more.added,
+            changed: self.changed + more.changed,
+            unchanged: self.unchanged + more.unchanged,
+            deleted: self.deleted + more.deleted,
+            others: self.others + more.others,
+            skipped: self.skipped + more.skipped,
+            leased: self.leased + more.leased,
+            data_bytes: self.data_bytes + more.data_bytes,
+        }
+    }
 }
 
 /// Counts what [`restore_part`] would change.
@@ -105,8 +118,7 @@ pub fn compare_part<'a>(
 ) -> LocalBoxFuture<'a, Result<Differences, RestoreError>> {
     Box::pin(async move {
         let client = client.with_user(Client::RESTORE_USER);
-        let tally = Pass::new(&client, chain, selection, None).run().await?;
-        Ok(tally.differences)
+        Ok(Pass::new(&client, chain, selection).run().await?.total())
     })
 }
 
@@ -137,12 +149,7 @@ async fn refuse_newer(client: &Client, chain: &Chain, selection: &Selection) -> 
         newer: NewerKeys::Delete,
         ..selection.clone()
     };
-    match Pass::new(client, chain, &exact, None)
-        .run()
-        .await?
-        .differences
-        .deleted
-    {
+    match Pass::new(client, chain, &exact).run().await?.total().deleted {
         0 => Ok(()),
         count => Err(RestoreError::NewerKeys { count }),
     }
@@ -176,77 +183,71 @@ pub fn restore_part<'a>(
             into_non_empty: true,
             skip_leased: selection.skip_leased,
         };
-        let mut outdated = BTreeSet::new();
+        let mut directories = Directories::default();
         if let Part::Prefix(prefix) = &selection.part {
             if prefix.is_empty() {
                 crate::revisions::skip_ahead(client, chain, options, progress).await?;
             }
-            // An exact restore needs no moves: it deletes the copy in the newer slot.
-            if !selection.is_exact() && !entities::collections_in(client, prefix).is_empty() {
-                outdated = entities::reconcile(client, chain, &KeyRange::prefix(prefix.clone())).await?;
-            } else {
-                // That slot may be one in which it deletes nothing.
-                for name in entities::collections_in(client, prefix) {
-                    if entities::is_incomplete(chain, &name) {
-                        let keys = KeyRange::prefix(format!("{name}/"));
-                        outdated.extend(entities::reconcile(client, chain, &keys).await?);
-                    }
-                }
-            }
+            directories = Directories::within(client, prefix).await?;
         }
         let prefix = match &selection.part {
             Part::Prefix(prefix) => prefix.clone(),
             Part::Entity(name) => format!("{}/at/", client.entity_named(name)?.collection()).into(),
         };
         crate::revisions::carry_append_floor(client, chain, &KeyRange::prefix(prefix)).await?;
+        // Counted beforehand, since the restore of a directory removes some of them.
+        let (counting, mut in_collections) = (Pass::new(client, chain, selection), Differences::default());
+        for range in directories.ranges() {
+            in_collections = in_collections.plus(counting.run_range(chain, range).await?.total());
+        }
+        Box::pin(directories.restore(closure, chain, selection.newer, progress)).await?;
         closure.note_writes();
         let writer = Restore {
             client: &client.for_restore(),
             chain,
             options,
             progress,
-            outdated,
+            directories: &directories,
             written: AtomicU64::new(0),
         };
-        let mut pass = Pass::new(client, chain, selection, Some(&writer));
-        pass.outdated = Some(&writer.outdated);
-        let tally = pass.run().await?;
+        let pass = Pass {
+            writer: Some(&writer),
+            directories: Some(&directories),
+            ..counting
+        };
+        let written = pass.run().await?;
         progress("comparing the cluster with the backup".to_owned());
-        let after = Pass { writer: None, ..pass }.run().await?;
-        if let Part::Prefix(prefix) = &selection.part {
-            entities::merge_copies(client, &after.other_markers).await?;
-            entities::repair_all(client, chain, prefix, progress).await?;
-        }
-        warn_of_leases(tally.differences.leased, progress);
-        if let differing @ 1.. = after.differences.writes() - after.differences.leased {
+        let after = Pass { writer: None, ..pass }.run().await?.total();
+        // The keys that have moved back are no others.
+        in_collections.others = written.in_collections.others;
+        let differences = written.elsewhere.plus(in_collections);
+        warn_of_leases(differences.leased, progress);
+        if let differing @ 1.. = after.writes() - after.leased {
             progress(format!(
                 "warning: keys that have expired or changed since they were restored: {differing}"
             ));
         }
-        Ok(tally.differences)
+        Ok(differences)
     })
 }
 
 #[derive(Default)]
 struct Tally {
-    differences: Differences,
-    /// Markers of entities that only the cluster has.
-    other_markers: Vec<Vec<u8>>,
+    /// In those whose directories were restored.
+    in_collections: Differences,
+    elsewhere: Differences,
 }
 
 impl Tally {
-    fn add(mut self, other: Self) -> Self {
-        let (sum, more) = (&mut self.differences, other.differences);
-        sum.added += more.added;
-        sum.changed += more.changed;
-        sum.unchanged += more.unchanged;
-        sum.deleted += more.deleted;
-        sum.others += more.others;
-        sum.skipped += more.skipped;
-        sum.data_bytes += more.data_bytes;
-        sum.leased += more.leased;
-        self.other_markers.extend(other.other_markers);
-        self
+    fn plus(self, more: Self) -> Self {
+        Self {
+            in_collections: self.in_collections.plus(more.in_collections),
+            elsewhere: self.elsewhere.plus(more.elsewhere),
+        }
+    }
+
+    fn total(self) -> Differences {
+        self.elsewhere.plus(self.in_collections)
     }
 }
 
@@ -257,23 +258,18 @@ struct Pass<'a> {
     selection: &'a Selection,
     /// `None` only counts.
     writer: Option<&'a Restore<'a>>,
-    /// See [`Restore::outdated`].
-    outdated: Option<&'a BTreeSet<Vec<u8>>>,
+    /// `None` until they are restored.
+    directories: Option<&'a Directories>,
 }
 
 impl<'a> Pass<'a> {
-    fn new(
-        client: &'a Client,
-        chain: &'a Chain,
-        selection: &'a Selection,
-        writer: Option<&'a Restore<'a>>,
-    ) -> Self {
+    fn new(client: &'a Client, chain: &'a Chain, selection: &'a Selection) -> Self {
         Self {
             client,
             chain,
             selection,
-            writer,
-            outdated: None,
+            writer: None,
+            directories: None,
         }
     }
 
@@ -295,7 +291,7 @@ impl<'a> Pass<'a> {
         });
         let tallies = stream::iter(joins).buffer_unordered(SHARDS_AT_ONCE);
         tallies
-            .try_fold(Tally::default(), async |sum, tally| Ok(sum.add(tally)))
+            .try_fold(Tally::default(), async |sum, tally| Ok(sum.plus(tally)))
             .await
     }
 
@@ -343,7 +339,13 @@ impl<'a> Pass<'a> {
                 Target::Keys(_) => self.absence(&key, &marker),
                 Target::Entity { marker, .. } => self.absence(marker, marker),
             };
-            if let Some(write) = self.compare(old, new, absence, &mut tally) {
+            let directories = self.directories.filter(|it| it.covers(&key));
+            let is_owned = directories.is_some_and(|it| old.iter().chain(&new).any(|pair| it.owns(pair)));
+            let counts = match directories {
+                Some(_) => &mut tally.in_collections,
+                None => &mut tally.elsewhere,
+            };
+            if let Some(write) = self.compare(old, new, absence, counts).filter(|_| !is_owned) {
                 bytes += write.key.len() + write.value.len();
                 pending.push(write);
             }
@@ -375,9 +377,8 @@ impl<'a> Pass<'a> {
         saved: Option<KeyValue>,
         live: Option<KeyValue>,
         absence: Absence,
-        tally: &mut Tally,
+        counts: &mut Differences,
     ) -> Option<KeyValue> {
-        let counts = &mut tally.differences;
         let is_leased = self.selection.skip_leased && saved.iter().chain(&live).any(|pair| pair.lease > 0);
         // The point has this key, so a live one stays: its TTL may have been renewed since.
         if saved.as_ref().is_some_and(|pair| self.has_expired(pair)) {
@@ -393,8 +394,8 @@ impl<'a> Pass<'a> {
             return None;
         }
         let was_saved = saved.is_some();
-        let is_outdated = |pair: &KeyValue| self.outdated.is_some_and(|keys| keys.contains(&pair.key[..]));
-        let saved = saved.filter(|pair| !is_leased && !is_outdated(pair));
+        let is_omitted = |pair: &KeyValue| self.directories.is_some_and(|it| it.omits(&pair.key));
+        let saved = saved.filter(|pair| !is_leased && !is_omitted(pair));
         counts.skipped += u64::from(was_saved && saved.is_none());
         let Some(saved) = saved else {
             let key = live?.key;
@@ -406,9 +407,6 @@ impl<'a> Pass<'a> {
                 });
             }
             counts.others += 1;
-            tally
-                .other_markers
-                .extend(entities::is_marker(&key).then(|| key.to_vec()));
             return None;
         };
         counts.data_bytes += (saved.key.len() + saved.value.len()) as u64;

@@ -7,7 +7,6 @@
 //! What is not brought back: revisions and versions, which the new shards count themselves, and leases. A key that hung on
 //! a lease gets a new one that nobody renews, unless it is left out. A [`Closure`] keeps other clients away meanwhile.
 
-use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,9 +15,10 @@ use client::{Action, Client, Expiry, KeyRange, KeyValue, Lease, MutationError, R
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{
-    Closure, Progress, SHARDS_AT_ONCE,
+    Closure, NewerKeys, Progress, SHARDS_AT_ONCE,
     batch::{Batched, PUTS_AT_ONCE, Room, write_batch},
     chain::Chain,
+    directory::Directories,
     join::{Join, Live},
     merge::{Merged, ReadRunError},
 };
@@ -56,6 +56,24 @@ pub struct Restored {
     pub skipped: u64,
     /// Keys of the cluster that the backup does not have.
     pub others: u64,
+}
+
+/// Why an entity cannot return to the slot that it was saved in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// It is pinned where it is.
+    #[error("pinned")]
+    Pinned,
+    /// It cannot be copied.
+    #[error("too large")]
+    TooLarge,
+    /// It has moved again, or was destroyed, as the restore began.
+    #[error("in use")]
+    InUse,
+    /// That slot takes no entities.
+    #[error("its former slot is closed")]
+    ClosedSlot,
 }
 
 /// Why a restore did not come to its end.
@@ -112,25 +130,15 @@ pub enum RestoreError {
     /// An entity cannot be located, moved or written.
     #[error("cannot restore an entity: {0}")]
     Entity(#[from] client::entity::EntityError),
-    /// An entity exists in two slots, and the copies cannot be merged. All pairs were written.
+    /// Entities cannot return to the slots that they were saved in. No pair was written.
     #[error(
-        "the entity {name:?} moved during the restore and has a second copy in slot {slot}: \
-         `godwit collection move` it to that slot's region"
+        "nothing was restored: these entities have moved since the backup, and cannot move back: {}. For each, unpin \
+         or delete it. With --exact and a whole point, they are replaced instead",
+        with_obstacles(entities)
     )]
-    EntityTwice {
-        /// Its collection and id.
-        name: String,
-        /// Where the copy is that its locator does not name.
-        slot: u32,
-    },
-    /// An entity cannot return to the slot that it was saved in. No pair was written.
-    #[error(
-        "the entity {name:?} has moved since the backup, and is pinned, too large or in use, or its former \
-         slot is closed: unpin or delete it"
-    )]
-    EntityElsewhere {
-        /// Its collection and id.
-        name: String,
+    EntitiesElsewhere {
+        /// All of them, by collection and id.
+        entities: Vec<(String, Obstacle)>,
     },
     /// A partial restore point may lack the entity. Nothing was written.
     #[error(
@@ -158,6 +166,13 @@ pub enum RestoreError {
     },
 }
 
+fn with_obstacles(entities: &[(String, Obstacle)]) -> String {
+    let named = entities
+        .iter()
+        .map(|(name, obstacle)| format!("{name:?} ({obstacle})"));
+    Vec::from_iter(named).join(", ")
+}
+
 /// Writes what the newest backup of a chain holds, and makes sure that it is there.
 pub async fn restore(
     closure: &Closure,
@@ -183,17 +198,19 @@ pub async fn restore_with<E: From<RestoreError>>(
     crate::revisions::skip_ahead(client, chain, options, progress).await?;
     crate::revisions::carry_append_floor(client, chain, &KeyRange::all()).await?;
     prepare.await?;
-    let outdated = match options.into_non_empty {
-        true => Box::pin(crate::entities::reconcile(client, chain, &KeyRange::all())).await?,
-        false => BTreeSet::new(),
-    };
+    // In an empty cluster, the skipped revisions make every feed start again.
+    let mut directories = Directories::default();
+    if options.into_non_empty {
+        directories = Directories::within(client, b"").await?;
+        Box::pin(directories.restore(closure, chain, NewerKeys::Keep, progress)).await?;
+    }
     closure.note_writes();
     let restore = Restore {
         client: &client.for_restore(),
         chain,
         options,
         progress,
-        outdated,
+        directories: &directories,
         written: AtomicU64::new(0),
     };
     let shards = || stream::iter(0..chain.shards().len());
@@ -211,8 +228,9 @@ pub async fn restore_with<E: From<RestoreError>>(
     let compared: Vec<Compared> = compared.buffered(SHARDS_AT_ONCE).try_collect().await?;
     let mut total = Compared::default();
     compared.into_iter().for_each(|of_shard| total.add(of_shard));
-    Box::pin(crate::entities::merge_copies(client, &total.other_markers)).await?;
-    Box::pin(crate::entities::repair_all(client, chain, b"", progress)).await?;
+    if !options.into_non_empty {
+        Box::pin(crate::entities::repair_all(client, chain, progress)).await?;
+    }
     warn_of_leases(total.leased, progress);
     Ok(total.restored(options)?)
 }
@@ -241,21 +259,20 @@ pub(super) struct Restore<'a> {
     pub(super) chain: &'a Chain,
     pub(super) options: RestoreOptions,
     pub(super) progress: Progress<'a>,
-    /// The saved tombstones of entities that exist again.
-    pub(super) outdated: BTreeSet<Vec<u8>>,
+    pub(super) directories: &'a Directories,
     pub(super) written: AtomicU64,
 }
 
 impl Restore<'_> {
     fn is_skipped(&self, pair: &KeyValue) -> bool {
         (self.options.skip_leased && pair.lease > 0)
-            || self.outdated.contains(&pair.key[..])
+            || self.directories.omits(&pair.key)
             || self.options.into_non_empty && crate::entities::leads_to_unavailable(self.chain, pair)
     }
 
     async fn write(&self, shard: usize) -> Result<(), RestoreError> {
-        let is_wanted =
-            |pair: &Result<KeyValue, ReadRunError>| !pair.as_ref().is_ok_and(|pair| self.is_skipped(pair));
+        let is_unwanted = |pair: &KeyValue| self.is_skipped(pair) || self.directories.owns(pair);
+        let is_wanted = |pair: &Result<KeyValue, ReadRunError>| !pair.as_ref().is_ok_and(is_unwanted);
         self.write_versions(Merged::open(self.chain, shard)?.filter(is_wanted))
             .await
     }
@@ -387,8 +404,6 @@ struct Compared {
     others: u64,
     first_wrong: Option<String>,
     first_other: Option<String>,
-    /// The keys among `others` that are markers of entities.
-    other_markers: Vec<Vec<u8>>,
 }
 
 impl Compared {
@@ -413,9 +428,6 @@ impl Compared {
 
     fn add_other(&mut self, found: &KeyValue) {
         self.others += 1;
-        if crate::entities::is_marker(&found.key) {
-            self.other_markers.push(found.key.to_vec());
-        }
         let key = || found.key.escape_ascii().to_string();
         self.first_other.get_or_insert_with(key);
     }
@@ -428,7 +440,6 @@ impl Compared {
         self.missing += next.missing;
         self.different += next.different;
         self.others += next.others;
-        self.other_markers.extend(next.other_markers);
         self.first_wrong = self.first_wrong.take().or(next.first_wrong);
         self.first_other = self.first_other.take().or(next.first_other);
     }

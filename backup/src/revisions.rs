@@ -98,6 +98,46 @@ pub(crate) async fn carry_append_floor(
         .await
 }
 
+/// Raises the append floors of a collection's slots to the highest among them. An entity that the restore destroys may
+/// be created again in any slot.
+pub(crate) async fn share_append_floor(
+    client: &Client,
+    collection: &str,
+    progress: Progress<'_>,
+) -> Result<(), RestoreError> {
+    let slots = KeyRange::prefix(format!("{collection}/at/"));
+    let keys = shards_of(client, &slots)
+        .into_iter()
+        .map(|shard| shard.start.max(slots.start.clone()));
+    let reads = stream::iter(keys).map(async |key: Bytes| {
+        let counters = client.shard_counters(key.clone()).await?;
+        Ok::<_, RestoreError>((counters.append_floor, key))
+    });
+    let mut floors: Vec<(u64, Bytes)> = reads.buffer_unordered(SHARDS_AT_ONCE).try_collect().await?;
+    let highest = floors.iter().map(|(floor, _)| *floor).max().unwrap_or(0);
+    floors.retain(|(floor, _)| *floor < highest);
+    let raise = |(_, key): (u64, Bytes)| async move {
+        once_adopted(&key, || client.raise_append_floor(key.clone(), highest)).await
+    };
+    match stream::iter(floors)
+        .map(Ok)
+        .try_for_each_concurrent(SHARDS_AT_ONCE, raise)
+        .await
+    {
+        Err(RestoreError::Write {
+            source: MutationError::PermissionDenied { .. },
+            ..
+        }) => {
+            progress(format!(
+                "warning: without the right to write all keys, the order of appends is not kept for entities of \
+                 {collection} that this restore destroys"
+            ));
+            Ok(())
+        }
+        done => done,
+    }
+}
+
 /// The whole range of each shard that holds some of `keys`.
 fn shards_of(client: &Client, keys: &KeyRange) -> Vec<KeyRange> {
     let next = |range: &KeyRange| {

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 
 use super::command_line::Shell;
 use super::harness::{Cluster, admin, eventually};
+use super::users::support::forge;
 
 /// Creates the collection `users`, and waits for its slots.
 pub(crate) async fn create(admin: &AdminClient) {
@@ -211,19 +212,23 @@ async fn a_restore_brings_back_collections_and_duplicates_no_entity() {
         assert_eq!(stored.len(), 2, "one marker and one key: {stored:?}");
     }
 
-    // The copy that a move to slot 0 leaves if it falls between the restore's check and its writes.
-    for (key, value) in [("", ""), ("\0k", "later"), ("\0new", "kept")] {
-        client
-            .for_restore()
-            .put(format!("users/at/000/x{key}"), value)
-            .await
-            .unwrap();
-    }
-    sh.run("g backup restore full --into-non-empty");
+    // A copy that a forced recovery has left is set aside. No feed would see its keys arrive in the entity.
+    let surplus = [("", ""), ("\0k", "later"), ("\0new", "kept")];
+    forge(&source, &client, async |raw| {
+        for (key, value) in surplus {
+            raw.put(format!("users/at/000/x{key}"), value).await.unwrap();
+        }
+    })
+    .await;
+    sh.expect(
+        0,
+        "is now the entity x~aside-",
+        "g backup restore full --into-non-empty",
+    );
     let stored = client.scan(KeyRange::prefix("users/at/"), 10).collect().await;
     let values = Vec::from_iter(stored.unwrap().into_iter().map(|pair| pair.value));
-    assert_eq!(values, ["", "saved", "kept"]);
-    assert_eq!(user.locate().await.unwrap().unwrap().slot, 0);
+    assert_eq!(values, ["", "later", "kept", "", "saved"]);
+    assert_eq!(user.locate().await.unwrap().unwrap().slot, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -166,8 +166,10 @@ impl StagedCopy {
     /// Appends the changes up to the source's present revision.
     async fn catch_up(&mut self) -> Result<(), Failure> {
         let (_, present) = size_of(&self.client, &self.source).await?;
+        // What a restore moves is closed to writers, and to watches too.
+        let is_unchanged = present <= self.revision || self.client.is_of_restore();
         // Seeded bug B95: a staged move ignores the writes during its copy.
-        if present <= self.revision || seeded_bug::is_on("B95") {
+        if is_unchanged || seeded_bug::is_on("B95") {
             self.revision = self.revision.max(present);
             return Ok(());
         }

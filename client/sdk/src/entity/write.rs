@@ -35,7 +35,15 @@ impl Client {
         self.with_user(&format!("{}/{id}", Self::RESTORE_USER))
     }
 
-    /// A handle that may write the stored keys of collections as they are. Anything but a restore would corrupt them.
+    /// Whether this is such a handle.
+    pub(super) fn is_of_restore(&self) -> bool {
+        let user = self.options.user_id.as_deref().unwrap_or_default();
+        user.strip_prefix(Self::RESTORE_USER)
+            .is_some_and(|id| id.starts_with('/'))
+    }
+
+    /// A handle that may write the stored keys of collections as they are. Anything but a restore would corrupt them, and
+    /// hosts accept markers and locators only from a restore that is running.
     #[doc(hidden)]
     #[must_use]
     pub fn for_restore(&self) -> Self {

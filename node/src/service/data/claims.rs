@@ -9,8 +9,8 @@ use storage::shard::command::{Act, Action, Operation};
 use storage::shard::is_hidden;
 
 use super::decoded::Decoded;
-use super::reply;
 use super::spread::Part;
+use super::{closure, reply};
 use crate::host::{Host, LocalShard};
 
 /// What a grant must name for some stored keys.
@@ -47,12 +47,18 @@ pub(super) fn refuse_plain(host: &Host, local: &LocalShard, part: &mut Part) {
     }
 }
 
-/// Refuses a write under a collection's prefix, unless it is marked as an entity's and stays within one.
+/// Refuses a write under a collection's prefix, unless it is marked as an entity's and stays within one. A marker or a
+/// locator changes only together with the other, which takes a step, or in a restore.
 fn plain_write(collections: &[CollectionRoute], request: &Decoded) -> Option<Reply> {
     let is_marked = request.mutation()?.entity.is_some();
+    let is_allowed = |key: StoredKey<'_>| {
+        matches!(key.kind, KeyKind::Data { .. })
+            || request.step().is_some()
+            || closure::restore_id(request).is_some()
+    };
     let range = |start: &[u8], end: &[u8]| {
         let name = touched(collections, start, end).next()?;
-        (!is_marked || entity_of(start, end).is_none()).then_some(name)
+        (!is_marked || !entity_of(start, end).is_some_and(is_allowed)).then_some(name)
     };
     let action = |action: &Action| match action.act.as_ref()? {
         Act::Put(put) => range(&put.key, &put.key),

@@ -11,5 +11,6 @@ mod outages;
 mod outlines;
 mod own_shards;
 mod reconciliation;
+mod restores;
 pub(crate) mod support;
 mod table;

@@ -2,26 +2,28 @@
 
 use client::KeyRange;
 
-use super::support::{fill, three_regions, values};
+use super::support::{fill, forge, three_regions, values};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_mismatch_is_reported_by_a_scrub_and_repaired() {
-    let (_cluster, sh, client) = three_regions().await;
+    let (cluster, sh, client) = three_regions().await;
     let user = |id| client.entity("users", id).unwrap();
     for (id, keys) in [("sound", 1), ("unlisted", 2), ("twice", 300), ("destroyed", 3)] {
         fill(&client, &user(id), 0..keys, 10).await;
     }
-    let raw = client.for_restore();
-    raw.delete("users/where/unlisted").await.unwrap();
-    for (key, value) in [
-        ("users/where/lost", "001"),
-        ("users/where/destroyed", "000 deleted"),
-        ("users/where/twice", "002"),
-        ("users/at/002/twice", ""),
-        ("users/at/002/twice\0new", "v"),
-    ] {
-        raw.put(key, value).await.unwrap();
-    }
+    forge(&cluster, &client, async |raw| {
+        raw.delete("users/where/unlisted").await.unwrap();
+        for (key, value) in [
+            ("users/where/lost", "001"),
+            ("users/where/destroyed", "000 deleted"),
+            ("users/where/twice", "002"),
+            ("users/at/002/twice", ""),
+            ("users/at/002/twice\0new", "v"),
+        ] {
+            raw.put(key, value).await.unwrap();
+        }
+    })
+    .await;
     let lost = user("lost");
     for error in [
         lost.get("k").await.unwrap_err(),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use client::entity::{Entity, EntityTransaction};
+use client::proto::{BeginRestoreRequest, EndRestoreRequest, KeyRun};
 use client::{Action, Client, KeyRange};
 
 use crate::command_line::Shell;
@@ -55,6 +56,22 @@ pub(super) async fn values(entity: &Entity) -> BTreeMap<Bytes, Bytes> {
         next = page.next;
     }
     values
+}
+
+/// Lends `write` a client that may write markers and locators, to leave what half of a transaction would.
+pub(crate) async fn forge(cluster: &Cluster, client: &Client, write: impl AsyncFnOnce(&Client)) {
+    let request = BeginRestoreRequest {
+        ranges: vec![KeyRun::default()],
+        ..BeginRestoreRequest::default()
+    };
+    let id = cluster.admin().begin_restore(request).await.unwrap().id;
+    write(&client.of_restore(id).for_restore()).await;
+    let is_abandoned = false;
+    cluster
+        .admin()
+        .end_restore(EndRestoreRequest { id, is_abandoned })
+        .await
+        .unwrap();
 }
 
 /// The files of a host that contain the text.
