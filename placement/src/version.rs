@@ -40,10 +40,12 @@ impl ClusterVersion {
     pub const DEGRADED_HOSTS: Self = Self(8);
     /// Release 0.6: the entries and files that enforce `docs/reference/guarantees.md`.
     pub const GUARANTEES: Self = Self(9);
+    /// Release 0.7: an ordinary put raises no append floor.
+    pub const APPEND_FLOORS: Self = Self(10);
     /// The lowest version at which this build serves. Older data opens, and is raised to it first.
     pub const SERVED_MIN: Self = Self::GUARANTEES;
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self::GUARANTEES;
+    pub const LATEST: Self = Self::APPEND_FLOORS;
 }
 
 impl Default for ClusterVersion {

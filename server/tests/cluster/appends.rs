@@ -48,9 +48,12 @@ async fn an_empty_queue_keeps_its_order_through_splits_merges_restarts_and_resto
     let mut cluster = Cluster::start(1, 1).await;
     let (client, sh) = (cluster.client().await, Shell::new(&cluster.addresses()));
     let mut last = Bytes::from(ahead("q/", 1));
-    client.append("q/", "").await.unwrap();
+    client.put(ahead("photo", 3), "ordinary").await.unwrap();
+    let first = client.append("q/", "").await.unwrap();
+    assert!(first < last, "an ordinary put counts: {first:?}");
+    let importer = client.with_user(Client::IMPORT_USER);
     for key in [last.clone(), "q/name".into(), "q/~7fffffffffffffff".into()] {
-        client.put(key.clone(), "imported").await.unwrap();
+        importer.put(key.clone(), "imported").await.unwrap();
         client.delete(key).await.unwrap();
     }
     pass_through(&client, &mut last).await;
@@ -59,7 +62,8 @@ async fn an_empty_queue_keeps_its_order_through_splits_merges_restarts_and_resto
     assert_eq!(split(&cluster, 1, str::from_utf8(&last).unwrap()).await, "");
     pass_through(&client, &mut last).await;
     last = ahead("q/", 2).into();
-    client.put(last.clone(), "imported").await.unwrap();
+    let row = json!({"key": str::from_utf8(&last).unwrap(), "value": "imported"});
+    sh.run(&format!("g kv import <<<'{row}'"));
     client.delete(last.clone()).await.unwrap();
     assert_eq!(merge(&cluster, 1).await, "");
     pass_through(&client, &mut last).await;
@@ -72,9 +76,10 @@ async fn an_empty_queue_keeps_its_order_through_splits_merges_restarts_and_resto
     pass_through(&client, &mut last).await;
 
     let (whole, part) = tokio::join!(Cluster::start(1, 2), Cluster::start(1, 1));
-    // Another tenant's key raises the floor as far as a key can.
+    // Another tenant's import raises the floor as far as a key can.
     let foreign = ahead("other/", 36_525);
-    client.put(foreign.clone(), "").await.unwrap();
+    let importer = client.with_user(Client::IMPORT_USER);
+    importer.put(foreign.clone(), "").await.unwrap();
     client.delete(foreign).await.unwrap();
     pass_through(&client, &mut last).await;
     assert!(last > ahead("q/", 36_524), "{last:?}");
@@ -260,7 +265,11 @@ async fn retries_return_the_same_keys_after_entities_have_moved() {
     assert_eq!(stored(&client, "q/").await.len(), 2);
 
     let imported = ahead("q/", 1);
-    ann.put(imported.clone(), "").await.unwrap();
+    let importer = client
+        .with_user(Client::IMPORT_USER)
+        .entity("users", "ann")
+        .unwrap();
+    importer.put(imported.clone(), "").await.unwrap();
     ann.delete_range(KeyRange::all()).await.unwrap();
     ann.move_to("us").await.unwrap();
     let printed = sh.run("g kv append q/ hello --entity users/ann");

@@ -9,8 +9,9 @@
 //! so a session remembers all keys in eight bytes. A prepared part takes its number when it is resolved, and leaves it
 //! under its appends' *receipts*, which are request ids.
 //!
-//! What must hold: the floor is at least the number of every key that was ever stored in the shard's range. So every
-//! put of such a key raises it, and splits, merges, entity moves and restores carry it. Deleting keys does not lower it.
+//! What must hold: the floor is at least the number of every key that was ever appended in the shard's range, or that a
+//! restore or an import has brought there. Splits, merges, entity moves and backups carry it, and deleting keys does not
+//! lower it. An ordinary put of a key of that form leaves it alone, and an append never replaces such a key.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,7 @@ use super::request_ids::without_appends;
 use super::rules::Rules;
 use super::session::{Effect, Remembered};
 use super::store::ShardStore;
+use super::ttl::Stamp;
 
 /// What follows the prefix in the key of an append. The SDK has the same bytes.
 const PLACEHOLDER: &[u8] = b"~ffffffffffffffff";
@@ -30,11 +32,14 @@ const PLACEHOLDER: &[u8] = b"~ffffffffffffffff";
 const NUMBERS_PER_MS: u64 = 1 << 16;
 /// Keeps a wrong clock from using up the numbers.
 const CLOCK_MS_MAX: u64 = 1 << 46;
-/// A stored key counts only if its number is at most a hundred years ahead, so that no client can use them up either.
+/// An imported key counts only if its number is at most a hundred years ahead, so that no client can use them up either.
 const KEY_AHEAD_MAX: u64 = super::ttl::TTL_MS_MAX * NUMBERS_PER_MS;
-/// The same for another shard's floor. Any key may have raised that to the limit above, and it must still count after
+/// The same for another shard's floor. An import may have raised that to the limit above, and it must still count after
 /// further appends, with the gap of a restore, and by a slower clock.
 const FLOOR_AHEAD_MAX: u64 = 2 * KEY_AHEAD_MAX;
+/// What a list skips if one of its keys is taken. Keys that were appended elsewhere cluster at the start of each
+/// millisecond, and one such step leaves a cluster.
+const TAKEN_NUMBERS: u64 = 4_099;
 /// What a forced recovery skips: about a minute of the clock.
 const LOST_NUMBERS: u64 = 1 << 32;
 
@@ -100,6 +105,14 @@ impl Mutation {
     }
 }
 
+impl Stamp {
+    /// Makes later appends sort after a key that a restore or an import puts in this entry.
+    pub fn note_imported_key(&mut self, key: &[u8]) {
+        let number = plausible_number(key, number_at(self.unix_ms));
+        self.append_floor = self.append_floor.max(number.unwrap_or(0));
+    }
+}
+
 impl State {
     /// The keys that an append can get from now on. All others are no obstacle to it.
     pub(super) fn keys_ahead(&self, put: &Put) -> Option<KeyRun> {
@@ -138,14 +151,14 @@ impl State {
         if appends(list).next().is_none() {
             return 0;
         }
-        let (number, revision) = (self.next_number(), self.revision.max(before + 1));
-        let mut counts: BTreeMap<&[u8], u64> = BTreeMap::new();
-        for put in appends(list) {
-            let prefix = put.appended_prefix().unwrap_or_default();
-            let count = counts.entry(prefix).or_default();
-            let key = key_of(prefix, number + *count);
-            self.append_floor = self.append_floor.max(number + *count);
-            *count += 1;
+        let (mut number, revision) = (self.next_number(), self.revision.max(before + 1));
+        while self.rules >= Rules::V10
+            && numbered(list, number).any(|(_, _, key)| self.is_taken(&key, before))
+        {
+            number += TAKEN_NUMBERS;
+        }
+        for (put, own, key) in numbered(list, number) {
+            self.append_floor = self.append_floor.max(own);
             self.keys.exempt_from_listed(&key);
             self.put_at(revision, &Put { key, ..put.clone() });
             let (succeeded, now_ms) = (true, self.request_clock_ms());
@@ -157,10 +170,18 @@ impl State {
         number
     }
 
-    /// A move, a restore or an import brings appended keys as ordinary puts.
+    /// Whether a key exists, or was deleted after `before`: a key changes once in a revision.
+    fn is_taken(&mut self, key: &[u8], before: u64) -> bool {
+        self.keys.exempt_from_listed(key);
+        self.keys.live(key).is_some()
+            || self.keys.head(key).is_some_and(|head| head.mod_revision > before)
+            || self.keys.hides(key, u64::MAX) && !self.keys.hides(key, before)
+    }
+
+    /// Before [`Rules::V10`], every put of a key with a number raises the floor.
     pub(super) fn note_stored_key(&mut self, key: &[u8]) {
-        if let Some(number) = number_in(key)
-            && number <= self.clock_number() + KEY_AHEAD_MAX
+        if self.rules < Rules::V10
+            && let Some(number) = plausible_number(key, self.clock_number())
         {
             self.raise_append_floor(number);
         }
@@ -184,7 +205,7 @@ impl State {
     }
 
     fn clock_number(&self) -> u64 {
-        self.ttl_clock.unix_ms.min(CLOCK_MS_MAX) * NUMBERS_PER_MS
+        number_at(self.ttl_clock.unix_ms)
     }
 }
 
@@ -199,6 +220,26 @@ pub(super) fn appends(list: &[Action]) -> impl Iterator<Item = &Put> {
     list.iter()
         .filter_map(Action::put)
         .filter(|put| put.append.is_some())
+}
+
+/// The appends of a list that takes `number`, each with its own number and its key.
+fn numbered(list: &[Action], number: u64) -> impl Iterator<Item = (&Put, u64, Bytes)> {
+    let mut counts: BTreeMap<&[u8], u64> = BTreeMap::new();
+    appends(list).map(move |put| {
+        let prefix = put.appended_prefix().unwrap_or_default();
+        let count = counts.entry(prefix).or_default();
+        let own = number + *count;
+        *count += 1;
+        (put, own, key_of(prefix, own))
+    })
+}
+
+fn number_at(unix_ms: u64) -> u64 {
+    unix_ms.min(CLOCK_MS_MAX) * NUMBERS_PER_MS
+}
+
+fn plausible_number(key: &[u8], clock_number: u64) -> Option<u64> {
+    number_in(key).filter(|number| *number <= clock_number + KEY_AHEAD_MAX)
 }
 
 fn key_of(prefix: &[u8], number: u64) -> Bytes {

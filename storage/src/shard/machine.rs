@@ -407,7 +407,7 @@ impl State {
         let print = match self.rules {
             Rules::V5 => print,
             Rules::V6 | Rules::V7 | Rules::V8 => print.number(self.rules as u64),
-            Rules::V9 => print
+            Rules::V9 | Rules::V10 => print
                 .number(self.rules as u64)
                 .number(self.append_floor)
                 .number(self.ttl_clock.entry_term),

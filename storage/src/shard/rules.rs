@@ -24,6 +24,8 @@ pub enum Rules {
     V8 = 8,
     /// Those of cluster version 9: appends, and history that outlasts an outage.
     V9 = 9,
+    /// Those of cluster version 10: no put raises the append floor, and appends skip the keys that exist.
+    V10 = 10,
 }
 
 impl Rules {

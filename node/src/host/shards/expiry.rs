@@ -141,6 +141,7 @@ impl LocalShard {
             lifts_lease_limit: host.config().limits.leases_max == LEASES_UNLIMITED
                 && !host.map().data_limits.set.contains_key("leases_max"),
             map_version_min: 0,
+            append_floor: 0,
         }
     }
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::Client;
 use client::proto::{Code, ReadMode, Reply, Request};
+use placement::ClusterVersion;
 use raft::{ProposeError, ReadError};
 use storage::shard::{Outcome, OutcomeKind, Refusal, Rules, Upkeep};
 
@@ -183,7 +185,16 @@ fn batch(host: &Host, local: &LocalShard, stamp_ms: u64, openings: Vec<Bytes>, p
     let restores = requests(parts).filter_map(|request| closure::restore_id(request));
     let mut stamp = local.stamp(host);
     stamp.map_version_min = restores.max().unwrap_or(0);
-    stamp.encode_under(Rules::V9, stamp_ms, mutations)
+    // A host that has just started may not know yet of a version whose rules the shard follows.
+    if local.store.rules() < Rules::V10 && host.cluster_version() < ClusterVersion::APPEND_FLOORS {
+        return stamp.encode_under(Rules::V9, stamp_ms, mutations);
+    }
+    let imports =
+        requests(parts).filter(|it| it.user_id == Client::IMPORT_USER || closure::restore_id(it).is_some());
+    for put in imports.filter_map(Decoded::operation).flat_map(|it| it.puts()) {
+        stamp.note_imported_key(&put.key);
+    }
+    stamp.encode_under(Rules::V10, stamp_ms, mutations)
 }
 
 /// The term in which this replica leads; a new leader first applies what its predecessors left.

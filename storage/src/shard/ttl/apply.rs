@@ -74,6 +74,9 @@ impl State {
         let passed_ms = self.ttl_clock.tick(stamp, term);
         self.expiries.advance(passed_ms);
         self.ttl_clock.steady_ms = Some(self.request_clock_ms().saturating_add(passed_ms));
+        if self.rules >= crate::shard::Rules::V10 {
+            self.raise_append_floor(stamp.append_floor);
+        }
         if stamp.lifts_lease_limit {
             self.limits.lift_default_of_leases();
         }

@@ -43,6 +43,9 @@ pub struct Stamp {
     /// Raises [`ShardStore::map_version_min`](crate::shard::ShardStore::map_version_min). Needs cluster version 9.
     #[prost(uint64, tag = "20")]
     pub map_version_min: u64,
+    /// Raises the append floor. See [`Stamp::note_imported_key`]. Needs [`Rules::V10`].
+    #[prost(uint64, tag = "23")]
+    pub append_floor: u64,
 }
 
 /// A time on a replica's monotonic clock by which the shard's clock had a certain state.

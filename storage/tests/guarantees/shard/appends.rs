@@ -149,6 +149,64 @@ fn numbers_rise_and_are_replayed_after_a_restart_with_a_clock_that_went_back() {
     );
 }
 
+fn putting(key: String) -> Action {
+    let act = Some(Act::Put(Put {
+        key: key.into(),
+        ..Put::default()
+    }));
+    Action { act }
+}
+
+#[test]
+fn only_imported_keys_raise_the_floor_and_earlier_floors_stay() {
+    let store = shard(Arc::new(SimDisk::new(1)));
+    let put = |number| next(&store, transaction(vec![putting(key(number))]));
+    let [old, ordinary, imported] = [1 << 40, 1 << 41, 1 << 42];
+    enter(&store, entry(Rules::V9, NOW_MS, &put(old)));
+    enter(&store, entry(Rules::V10, NOW_MS, &put(ordinary)));
+    assert_eq!(store.append_floor(), old);
+
+    let mut stamp = Stamp {
+        unix_ms: NOW_MS,
+        ..Stamp::default()
+    };
+    for number in [imported, ordinary, u64::MAX - 1] {
+        stamp.note_imported_key(key(number).as_bytes());
+    }
+    apply_entry(&store, &stamp.encode_under(Rules::V10, 1, []));
+    assert_eq!(store.append_floor(), imported);
+}
+
+#[test]
+fn an_append_replaces_no_ordinary_key_and_shares_no_revision_with_one() {
+    let store = shard(Arc::new(SimDisk::new(1)));
+    let run = |then| {
+        enter(
+            &store,
+            entry(Rules::V10, NOW_MS, &next(&store, transaction(then))),
+        )
+        .append_number
+    };
+    let first = run(vec![append("q/", b"")]);
+    let second = run(vec![
+        putting(key(first + 2)),
+        append("q/", b""),
+        append("q/", b""),
+    ]);
+    assert!(second > first + 2);
+
+    let taken = second + 2;
+    run(vec![putting(key(taken))]);
+    let act = Some(Act::DeleteRange(DeleteRange {
+        start: key(taken).into(),
+        end: "q0".into(),
+    }));
+    let third = run(vec![Action { act }, append("q/", b"")]);
+    assert!(third > taken);
+    let keys = Vec::from_iter(pairs(&store).into_iter().map(|(key, _)| key));
+    assert_eq!(keys, [first, first + 2, second, second + 1, third].map(key));
+}
+
 #[test]
 fn in_an_entry_of_earlier_rules_an_append_is_the_put_that_older_replicas_see() {
     let store = shard(Arc::new(SimDisk::new(1)));
@@ -163,12 +221,6 @@ fn in_an_entry_of_earlier_rules_an_append_is_the_put_that_older_replicas_see() {
 #[test]
 fn a_key_that_is_appended_within_a_sliced_deletion_is_visible_between_the_slices() {
     let store = shard(Arc::new(SimDisk::new(1)));
-    let putting = |key: String| Action {
-        act: Some(Act::Put(Put {
-            key: key.into(),
-            ..Put::default()
-        })),
-    };
     run(&store, transaction(vec![putting("e".to_owned())]));
     for first in (0..10_000).step_by(125) {
         let puts =

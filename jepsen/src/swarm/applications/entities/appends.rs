@@ -298,7 +298,10 @@ async fn move_empty_queue(regions: &Regions<'_>, last: &mut Bytes) -> anyhow::Re
     let key = append_after(run, &queue, last).await?;
     let digits = key.get(PREFIX.len() + 1..).context("the key has no number")?;
     let number = u64::from_str_radix(&String::from_utf8_lossy(digits), 16)?;
-    queue.put(format!("imported/~{:016x}", number + SKEW), "").await?;
+    let importer = regions.entity(&regions.clients[0].with_user(Client::IMPORT_USER), QUEUE);
+    importer
+        .put(format!("imported/~{:016x}", number + SKEW), "")
+        .await?;
     append_after(run, &queue, last).await?;
     queue.delete_range(KeyRange::all()).await?;
     regions.move_away(QUEUE).await;
