@@ -17,6 +17,9 @@ use crate::proto::KeyValue;
 
 /// The longest id.
 pub const ID_BYTES_MAX: usize = 256;
+/// Follows the original id in that of a copy which a repair has set aside.
+#[doc(hidden)]
+pub const ASIDE: &str = "~aside-";
 pub(super) const COLLECTION_BYTES_MAX: usize = 64;
 /// How long the locator of a destroyed entity stays: longer than a shard remembers a request id.
 pub const TOMBSTONE_TTL: Duration = Duration::from_secs(6 * 60);

@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, try_join, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::carry::Carrier;
-use super::layout::{self, ID_BYTES_MAX, KeyKind, Locator, State};
+use super::layout::{self, ASIDE, ID_BYTES_MAX, KeyKind, Locator, State};
 use super::{Collection, Entity, EntityError};
 use crate::client::misread;
 use crate::error::Failure;
@@ -25,8 +25,6 @@ use crate::{Expiry, KeyRange, ReadMode};
 const ENTITIES_PER_PAGE: usize = 1_000;
 const KEYS_PER_SCAN: usize = 1_000;
 const SUSPECTS_AT_ONCE: usize = 32;
-/// Follows the original id in that of a copy which was set aside.
-const ASIDE: &str = "~aside-";
 
 /// How an entity contradicts the directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -42,6 +42,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     if part.requests.is_empty() {
         return;
     }
+    super::carried::check(host, local, &mut part);
     entry_limits::reject_oversized(host, local, &mut part);
     part.refuse(|request| claims::orphan(host, request).or_else(|| claims::misstaged(host, request)));
     deletions::count_ranges(host, local, &mut part);

@@ -15,6 +15,8 @@ use storage::shard::intents::{Step, StepKind};
 pub(crate) struct Decoded {
     pub(super) request: Request,
     mutation: Option<Box<Mutation>>,
+    /// What it [carries](super::carried) has been compared with its source.
+    pub(super) is_carry_checked: bool,
     /// The memory that the folded keys of its deleted ranges take, once they are counted.
     pub(super) range_bytes: Option<u64>,
     /// Whether all of its puts are [bookkeeping](super::bookkeeping), once that is known.
@@ -30,6 +32,7 @@ impl Decoded {
         Self {
             request,
             mutation,
+            is_carry_checked: false,
             range_bytes: None,
             is_bookkeeping: None,
         }

@@ -4,6 +4,7 @@ pub(super) mod admission;
 mod appends;
 pub(super) mod authorize;
 mod bookkeeping;
+mod carried;
 pub(super) mod claims;
 pub(crate) mod closure;
 pub(super) mod commit;

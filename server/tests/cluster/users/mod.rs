@@ -1,5 +1,6 @@
 //! Entities as real users: large, listed, repaired, confined and erased.
 
+mod carried;
 mod changes;
 mod erasure;
 mod goals;
