@@ -126,7 +126,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 124] = [
+const MUTANTS: [Mutant; 125] = [
     of(
         "B1",
         &[
@@ -353,6 +353,7 @@ const MUTANTS: [Mutant; 124] = [
     of("B186", &[Recipe::RaftTests("only_applied_entries_are_relayed")]),
     of("B190", &[Recipe::Script("counts-span-splits")]),
     of("B191", &[Recipe::Script("counts-span-splits")]),
+    of("B192", &[Recipe::Script("feeds-follow-a-restore")]),
     of("B193", &[Recipe::Script("reads-fail")]),
 ];
 

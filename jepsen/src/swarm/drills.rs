@@ -151,6 +151,11 @@ impl Operator {
                 .await
                 .context("after the offline backup and any restore")?;
         }
+        if self.parts.has(Part::Restore) && drill.entities.is_some() {
+            Box::pin(drill.restore_beside_feeds())
+                .await
+                .context("a restore beside feeds")?;
+        }
         Ok(())
     }
 

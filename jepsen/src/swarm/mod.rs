@@ -13,6 +13,7 @@ mod coverage;
 mod credentials;
 mod disaster;
 mod drill_entities;
+mod drill_feeds;
 mod drills;
 mod erasure;
 mod follow;

@@ -15,4 +15,4 @@ mod views;
 pub use clients::Findings;
 pub(crate) use clients::{check_hosts, readers_of_cuts, work};
 pub(crate) use ledger::violations as ledger_violations;
-pub(crate) use views::restored;
+pub(crate) use views::{back_up, restored};

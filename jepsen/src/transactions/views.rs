@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::{KeyRange, KeyValue, ReadError};
+use client::{Client, KeyRange, KeyValue, ReadError};
 use futures_util::future::try_join_all;
 use godwit_backup::{self as backup, Backup, Merged, Order, Source};
 
@@ -48,7 +48,11 @@ impl Actor<'_> {
             while chain.len() < CHAIN_MAX {
                 self.pause(100, 1_500).await;
                 let folder = directory.path().join(chain.len().to_string());
-                if self.back_up(folder.clone(), chain.last()).await.is_err() {
+                let id = self.chance.draw().to_string();
+                if back_up(&self.client, folder.clone(), chain.last(), id)
+                    .await
+                    .is_err()
+                {
                     break;
                 }
                 chain.push(folder);
@@ -61,41 +65,47 @@ impl Actor<'_> {
         }
     }
 
-    async fn back_up(&mut self, folder: PathBuf, base: Option<&PathBuf>) -> anyhow::Result<()> {
-        self.client.refresh_map().await?;
-        let parts = self.client.parts_of(&KeyRange::all()).into_iter();
-        let shards = Vec::from_iter(
-            parts
-                .map(|part| self.client.locate(&part.start))
-                .map(|shard| (shard.shard_id, shard.range)),
-        );
-        let is_gapless = shards.is_sorted_by(|(_, a), (_, b)| a.end == b.start);
-        anyhow::ensure!(
-            is_gapless && shards.last().is_some_and(|(_, last)| last.end.is_empty()),
-            "the map has changed"
-        );
-        let source = Source {
-            client: self.client.clone(),
-            cluster_id: "jepsen".to_owned(),
-            shards,
-        };
-        let order = Order {
-            folder,
-            base: base.map(|base| Backup::open(base)).transpose()?,
-            id: self.chance.draw().to_string(),
-            begun_ms: 0,
-            piece: Duration::from_secs(1),
-        };
-        Box::pin(backup::create(&source, order, &drop)).await?;
-        Ok(())
-    }
-
     fn judge(&self, kind: &str, view: &[KeyValue]) {
         self.count(kind);
         violations(view)
             .into_iter()
             .for_each(|what| self.violation(format!("in one of the {kind}, {what}")));
     }
+}
+
+/// Takes an online backup.
+pub(crate) async fn back_up(
+    client: &Client,
+    folder: PathBuf,
+    base: Option<&PathBuf>,
+    id: String,
+) -> anyhow::Result<()> {
+    client.refresh_map().await?;
+    let parts = client.parts_of(&KeyRange::all()).into_iter();
+    let shards = Vec::from_iter(
+        parts
+            .map(|part| client.locate(&part.start))
+            .map(|shard| (shard.shard_id, shard.range)),
+    );
+    let is_gapless = shards.is_sorted_by(|(_, a), (_, b)| a.end == b.start);
+    anyhow::ensure!(
+        is_gapless && shards.last().is_some_and(|(_, last)| last.end.is_empty()),
+        "the map has changed"
+    );
+    let source = Source {
+        client: client.clone(),
+        cluster_id: "jepsen".to_owned(),
+        shards,
+    };
+    let order = Order {
+        folder,
+        base: base.map(|base| Backup::open(base)).transpose()?,
+        id,
+        begun_ms: 0,
+        piece: Duration::from_secs(1),
+    };
+    Box::pin(backup::create(&source, order, &drop)).await?;
+    Ok(())
 }
 
 /// The pairs that a restore writes.

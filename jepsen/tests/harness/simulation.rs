@@ -213,6 +213,7 @@ scripted! {
     wrong_logs_spare_hosts_abroad,
     lost_hosts_are_kept,
     a_restore_is_interrupted,
+    feeds_follow_a_restore,
     a_greedy_tenant_is_sliced,
     lowered_limits_spare_stored_keys,
     reads_fail,
