@@ -18,7 +18,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use crate::join::{Join, Live};
 use crate::listings::{Listing, Listings, Place};
 use crate::restore::{Obstacle, RestoreError};
-use crate::{Chain, Closure, NewerKeys, Progress, entities, is_refusal};
+use crate::{Chain, Fence, NewerKeys, Progress, entities, is_refusal};
 
 /// Differences that are collected before any of them is removed.
 const DIFFERENCES_MAX: usize = 2_048;
@@ -99,12 +99,12 @@ impl Directories {
     /// Puts each saved entity into its saved slot. With [`NewerKeys::Delete`], it destroys the others.
     pub(crate) async fn restore(
         &mut self,
-        closure: &Closure,
+        fence: &Fence,
         chain: &Chain,
         newer: NewerKeys,
         progress: Progress<'_>,
     ) -> Result<(), RestoreError> {
-        let (client, mut directories, mut refused) = (&closure.client, Vec::new(), Refused::new());
+        let (client, mut directories, mut refused) = (&fence.client, Vec::new(), Refused::new());
         for name in &self.collections {
             let directory = Directory {
                 client,
@@ -120,7 +120,7 @@ impl Directories {
             directories.push(directory);
         }
         refuse(refused)?;
-        closure.note_writes();
+        fence.note_writes();
         for directory in directories {
             directory.rewrite(&mut self.omitted, progress).await?;
         }

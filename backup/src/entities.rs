@@ -11,7 +11,7 @@ use client::{Client, KeyRange, KeyValue};
 
 use crate::Progress;
 use crate::chain::Chain;
-use crate::closure::SLOTS;
+use crate::fence::SLOTS;
 use crate::merge::{Merged, ReadRunError};
 use crate::restore::RestoreError;
 

@@ -1,7 +1,7 @@
 //! Restoring a part of a backup into a live cluster, by a merge join of the saved pairs with a scan.
 //!
 //! Only differences are written. So watchers see no event for an unchanged key, a dry run is the same join without
-//! writes, and an interrupted restore continues when it is repeated. A [`Closure`] hides the steps.
+//! writes, and an interrupted restore continues when it is repeated. A [`Fence`] hides the steps.
 //!
 //! A single entity is read and written through its API, wherever it is now. The entities of a whole collection are first
 //! [brought to their saved slots](crate::directory), and their stored keys are then joined like any other range.
@@ -20,7 +20,7 @@ use crate::join::{Join, Live};
 use crate::manifest::intersection;
 use crate::merge::{Merged, ReadRunError};
 use crate::restore::{Restore, RestoreError, RestoreOptions, warn_of_leases};
-use crate::{Chain, Closure, Progress, SHARDS_AT_ONCE};
+use crate::{Chain, Fence, Progress, SHARDS_AT_ONCE};
 
 /// The differences of one range are written when they reach either size.
 const PENDING_BYTES_MAX: usize = 8 << 20;
@@ -157,20 +157,20 @@ async fn refuse_newer(client: &Client, chain: &Chain, selection: &Selection) -> 
 
 /// Writes the keys in which the cluster differs from the newest backup of a chain, and then compares the two again.
 pub fn restore_part<'a>(
-    closure: &'a Closure,
+    fence: &'a Fence,
     chain: &'a Chain,
     selection: &'a Selection,
     progress: Progress<'a>,
 ) -> LocalBoxFuture<'a, Result<Differences, RestoreError>> {
     Box::pin(async move {
-        let client = &closure.client;
+        let client = &fence.client;
         if let Part::Entity(name) = &selection.part {
             let entity = client.entity_named(name)?;
             // Before the first write, so that a refusal opens the entity again.
             let is_saved = SavedEntity::find(chain, &entity)?.is_some();
             // A repair reads every slot, and may find keys there.
             if is_saved && entities::is_keyless(client, &entity).await? {
-                closure.note_writes();
+                fence.note_writes();
                 client
                     .collection(entity.collection())?
                     .repair(entity.id())
@@ -200,8 +200,8 @@ pub fn restore_part<'a>(
         for range in directories.ranges() {
             in_collections = in_collections.plus(counting.run_range(chain, range).await?.total());
         }
-        Box::pin(directories.restore(closure, chain, selection.newer, progress)).await?;
-        closure.note_writes();
+        Box::pin(directories.restore(fence, chain, selection.newer, progress)).await?;
+        fence.note_writes();
         let writer = Restore {
             client: &client.for_restore(),
             chain,

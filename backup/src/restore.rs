@@ -5,7 +5,7 @@
 //! whole: it writes the same again. Afterwards the cluster is read and held against the backup, pair by pair.
 //!
 //! What is not brought back: revisions and versions, which the new shards count themselves, and leases. A key that hung on
-//! a lease gets a new one that nobody renews, unless it is left out. A [`Closure`] keeps other clients away meanwhile.
+//! a lease gets a new one that nobody renews, unless it is left out. A [`Fence`] keeps other clients away meanwhile.
 
 use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use client::{Action, Client, Expiry, KeyRange, KeyValue, Lease, MutationError, R
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{
-    Closure, NewerKeys, Progress, SHARDS_AT_ONCE,
+    Fence, NewerKeys, Progress, SHARDS_AT_ONCE,
     batch::{Batched, PUTS_AT_ONCE, Room, write_batch},
     chain::Chain,
     directory::Directories,
@@ -175,24 +175,24 @@ fn with_obstacles(entities: &[(String, Obstacle)]) -> String {
 
 /// Writes what the newest backup of a chain holds, and makes sure that it is there.
 pub async fn restore(
-    closure: &Closure,
+    fence: &Fence,
     chain: &Chain,
     options: RestoreOptions,
     progress: Progress<'_>,
 ) -> Result<Restored, RestoreError> {
-    restore_with(closure, chain, options, progress, std::future::ready(Ok(()))).await
+    restore_with(fence, chain, options, progress, std::future::ready(Ok(()))).await
 }
 
 /// Like [`restore`]. `prepare` runs before the first pair is written, and may split shards.
 pub async fn restore_with<E: From<RestoreError>>(
-    closure: &Closure,
+    fence: &Fence,
     chain: &Chain,
     options: RestoreOptions,
     progress: Progress<'_>,
     prepare: impl Future<Output = Result<(), E>>,
 ) -> Result<Restored, E> {
-    let client = &closure.client;
-    if !options.into_non_empty && !closure.is_resumed {
+    let client = &fence.client;
+    if !options.into_non_empty && !fence.is_resumed {
         refuse_keys(client).await?;
     }
     crate::revisions::skip_ahead(client, chain, options, progress).await?;
@@ -202,9 +202,9 @@ pub async fn restore_with<E: From<RestoreError>>(
     let mut directories = Directories::default();
     if options.into_non_empty {
         directories = Directories::within(client, b"").await?;
-        Box::pin(directories.restore(closure, chain, NewerKeys::Keep, progress)).await?;
+        Box::pin(directories.restore(fence, chain, NewerKeys::Keep, progress)).await?;
     }
-    closure.note_writes();
+    fence.note_writes();
     let restore = Restore {
         client: &client.for_restore(),
         chain,

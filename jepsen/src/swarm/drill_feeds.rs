@@ -14,7 +14,7 @@ use client::entity::{Change, Collection, CollectionFrom, Entity, EntityUpdate, M
 use client::proto::BeginRestoreRequest;
 use client::{Client, KeyRange};
 use futures_util::future::{join, join_all, join3};
-use godwit_backup::{self as backup, Chain, Closure, NewerKeys, Selection};
+use godwit_backup::{self as backup, Chain, Fence, NewerKeys, Selection};
 use tokio::time::sleep;
 
 use super::applications::entities::COLLECTION;
@@ -105,13 +105,13 @@ impl<M: Machines> Drill<'_, M> {
             is_exact: true,
             ..BeginRestoreRequest::default()
         };
-        let closure = retry(async || {
-            let closure = Closure::begin(&self.operator.admin, &self.client, request.clone()).await?;
-            backup::restore_part(&closure, chain, &selection, &drop).await?;
-            Ok(closure)
+        let fence = retry(async || {
+            let fence = Fence::begin(&self.operator.admin, &self.client, request.clone()).await?;
+            backup::restore_part(&fence, chain, &selection, &drop).await?;
+            Ok(fence)
         })
         .await?;
-        retry(async || Ok(closure.finish().await?)).await
+        retry(async || Ok(fence.finish().await?)).await
     }
 }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use client::proto::BeginRestoreRequest;
 use client::{Client, KeyRange, KeyValue, ReadMode};
 use futures_util::future::{join, join_all, try_join_all};
-use godwit_backup::{self as backup, Chain, Closure, RestoreOptions, Selection};
+use godwit_backup::{self as backup, Chain, Fence, RestoreOptions, Selection};
 use storage::disk::Disk;
 use tokio::time::{sleep, timeout};
 
@@ -292,20 +292,20 @@ impl<M: Machines> Drill<'_, M> {
         let restoring = async {
             tokio::select! {
                 biased;
-                closure = self.restore_twice(&chain) => closure,
+                fence = self.restore_twice(&chain) => fence,
                 seen = peeking => seen,
             }
         };
-        let (closure, crashed) = join(restoring, self.crash_one_of(&self.operator.all_machines())).await;
-        let closure = crashed.and(closure)?;
+        let (fence, crashed) = join(restoring, self.crash_one_of(&self.operator.all_machines())).await;
+        let fence = crashed.and(fence)?;
         self.peek().await?;
-        retry(async || Ok(closure.finish().await?)).await?;
+        retry(async || Ok(fence.finish().await?)).await?;
         self.operator.count(Part::Restore);
         Ok(())
     }
 
     /// Interrupts a restore at some point, and repeats it. What it wrote stays closed.
-    async fn restore_twice(&self, chain: &Chain) -> anyhow::Result<Closure> {
+    async fn restore_twice(&self, chain: &Chain) -> anyhow::Result<Fence> {
         let (into_non_empty, skip_leased) = (true, true);
         let options = RestoreOptions {
             into_non_empty,
@@ -321,15 +321,15 @@ impl<M: Machines> Drill<'_, M> {
             ranges: backup::written_ranges(chain, &all)?,
             ..BeginRestoreRequest::default()
         };
-        let begin = || Closure::begin(&self.operator.admin, &self.client, request.clone());
+        let begin = || Fence::begin(&self.operator.admin, &self.client, request.clone());
         let first = retry(async || Ok(begin().await?)).await?;
         let life = Duration::from_millis(self.operator.below(CRASH_MS_MAX));
         drop(timeout(life, Box::pin(backup::restore(&first, chain, options, &drop))).await);
         self.peek().await?;
         retry(async || {
-            let closure = begin().await?;
-            backup::restore(&closure, chain, options, &drop).await?;
-            Ok(closure)
+            let fence = begin().await?;
+            backup::restore(&fence, chain, options, &drop).await?;
+            Ok(fence)
         })
         .await
     }

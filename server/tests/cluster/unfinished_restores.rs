@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::proto::BeginRestoreRequest;
 use client::{Action, Client, KeyRange, ReadMode, Transaction, WatchOptions};
-use godwit_backup::{self as backup, Closure, NewerKeys, Part, Selection};
+use godwit_backup::{self as backup, Fence, NewerKeys, Part, Selection};
 use godwit_etcd::{Endpoint, pb};
 
 use crate::command_line::{Shell, one_host};
@@ -51,15 +51,15 @@ fn assert_command_closed(sh: &Shell, command: &str) {
     ));
 }
 
-async fn close_prefix(cluster: &Cluster, client: &Client, prefix: &'static str) -> (Closure, Client) {
+async fn close_prefix(cluster: &Cluster, client: &Client, prefix: &'static str) -> (Fence, Client) {
     let KeyRange { start, end } = KeyRange::prefix(prefix);
     let request = BeginRestoreRequest {
         ranges: vec![client::proto::KeyRun { start, end }],
         ..BeginRestoreRequest::default()
     };
-    let closure = Closure::begin(&cluster.admin(), client, request).await.unwrap();
+    let fence = Fence::begin(&cluster.admin(), client, request).await.unwrap();
     let id = cluster.admin().restores().await.unwrap()[0].id;
-    (closure, client.of_restore(id))
+    (fence, client.of_restore(id))
 }
 
 async fn etcd_count(address: &str) -> Result<i64, godwit_etcd::Status> {
@@ -198,7 +198,7 @@ async fn an_entity_and_a_keyspace_are_closed_alone() {
         ..BeginRestoreRequest::default()
     };
     let begin = async || {
-        Closure::begin(&cluster.admin(), &client, request.clone())
+        Fence::begin(&cluster.admin(), &client, request.clone())
             .await
             .unwrap()
     };
@@ -228,10 +228,10 @@ async fn a_running_watch_waits_for_the_end_and_a_former_restore_is_refused() {
         .watch(KeyRange::prefix("p/"), WatchOptions::default())
         .await
         .unwrap();
-    let (closure, restorer) = close_prefix(&cluster, &client, "p/").await;
+    let (fence, restorer) = close_prefix(&cluster, &client, "p/").await;
     restorer.put("p/1", "restored").await.unwrap();
     assert!(tokio::time::timeout(SOON, watch.next()).await.is_err());
-    closure.finish().await.unwrap();
+    fence.finish().await.unwrap();
     watch.next().await.unwrap();
     let late = restorer.put("p/2", "restored").await.unwrap_err().to_string();
     assert!(late.contains("abandoned"), "{late}");
@@ -338,9 +338,9 @@ async fn an_abandoned_restore_does_not_claim_that_its_keys_stay_closed() {
     let said = std::sync::Mutex::new(Vec::new());
     let note = |line: String| said.lock().unwrap().push(line);
     close_prefix(&cluster, &client, "p/").await.0.fail(&note).await;
-    let (closure, _) = close_prefix(&cluster, &client, "p/").await;
+    let (fence, _) = close_prefix(&cluster, &client, "p/").await;
     Shell::new(&cluster.addresses()).run(&script("abandon"));
-    closure.fail(&note).await;
+    fence.fail(&note).await;
     let said = said.lock().unwrap();
     assert!(
         said[0].contains("stays closed") && said[1].contains("was abandoned"),

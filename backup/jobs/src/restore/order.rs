@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use client::Client;
 use client::proto::{BeginRestoreRequest, KeyRun, UnfinishedRestore};
 use godwit_backup::{
-    self as backup, Chain, Closure, Differences, KeyspaceFile, NewerKeys, Part, RestoreError, RestoreOptions,
+    self as backup, Chain, Differences, Fence, KeyspaceFile, NewerKeys, Part, RestoreError, RestoreOptions,
     Selection,
 };
 use godwit_etcd::admin::Admin;
@@ -327,7 +327,7 @@ impl Target<'_> {
                     .await?;
             }
         }
-        let fence = cluster.answer(Closure::begin(&cluster.admin, &self.client, request).await)?;
+        let fence = cluster.answer(Fence::begin(&cluster.admin, &self.client, request).await)?;
         self.tell("restoring; other clients are now refused where the restore writes");
         let outcome = Box::pin(async {
             let keys = self.restore_keys(&fence, &plan, &rules).await?;
@@ -399,7 +399,7 @@ impl Target<'_> {
 
     async fn restore_keys(
         &self,
-        fence: &Closure,
+        fence: &Fence,
         plan: &Plan,
         rules: &Jurisdictions,
     ) -> Result<Option<RestoredKeys>, BackupError> {

@@ -1,6 +1,6 @@
-//! Closing what a restore writes to the cluster's other clients.
+//! The fence of a restore, which closes what it writes to the cluster's other clients.
 //!
-//! Only a [`Closure`] has a client that hosts accept a restore's writes from. It stays in force when its process dies,
+//! Only a [`Fence`] has a client that hosts accept a restore's writes from. It stays in force when its process dies,
 //! until the restore is repeated or abandoned.
 
 use std::collections::BinaryHeap;
@@ -21,7 +21,7 @@ const BOUND_BYTES_MAX: usize = 256;
 pub(crate) const SLOTS: u32 = 64;
 
 /// A restore that the cluster has recorded.
-pub struct Closure {
+pub struct Fence {
     admin: AdminClient,
     id: u64,
     pub(crate) client: Client,
@@ -30,7 +30,7 @@ pub struct Closure {
     may_be_partial: AtomicBool,
 }
 
-impl Closure {
+impl Fence {
     /// Records a restore, and takes over the unfinished ones that it completes.
     pub async fn begin(
         admin: &AdminClient,
