@@ -1,11 +1,13 @@
-//! The first step of restoring collections into a cluster that is in use: making their directories equal the backup's.
+//! The first step of restoring collections into a cluster that is in use: making their directories equal the
+//! backup's.
 //!
-//! Feeds take the departure of a marker with an arrival for a move, which is no change. So entities are moved back,
-//! created and destroyed here by their ordinary transactions, and the restore then writes only their keys, in the slots
-//! that hold their markers. A feed sees each of those writes.
+//! Feeds take the departure of a marker with an arrival for a move, which is no change. So entities are moved
+//! back, created and destroyed here by their ordinary transactions, and the restore then writes only their
+//! keys, in the slots that hold their markers. A feed sees each of those writes.
 //!
-//! An entity that cannot move back is destroyed and created again by an exact restore. Any other restore is refused
-//! before its first write. A partial restore point shows only some entities of a collection, and spares the others.
+//! An entity that cannot move back is destroyed and created again by an exact restore. Any other restore is
+//! refused before its first write. A partial restore point shows only some entities of a collection, and
+//! spares the others.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +83,8 @@ impl Directories {
         self.collections.iter().any(is_in)
     }
 
-    /// Whether a pair is the marker or locator of an entity, which only [`Self::restore`] may change. A tombstone is not.
+    /// Whether a pair is the marker or locator of an entity, which only [`Self::restore`] may change. A
+    /// tombstone is not.
     pub(crate) fn owns(&self, pair: &KeyValue) -> bool {
         self.covers(&pair.key)
             && layout::parse(&pair.key).is_some_and(|key| match key.kind {
@@ -220,7 +223,8 @@ impl<'a> Directory<'a> {
         for (slot, marker) in &listing.markers {
             if place.as_ref().is_none_or(|place| place.slot != *slot) {
                 progress(format!(
-                    "warning: the backup's surplus copy {} is left out; only a restore into an empty cluster keeps it",
+                    "warning: the backup's surplus copy {} is left out; only a restore into an empty \
+                     cluster keeps it",
                     marker.escape_ascii()
                 ));
                 omitted.insert(marker.clone());

@@ -1,4 +1,5 @@
-//! Entities in a restore: finding one in a backup, and repairing a collection whose markers and locators disagree.
+//! Entities in a restore: finding one in a backup, and repairing a collection whose markers and locators
+//! disagree.
 //!
 //! A partial restore point shows only some entities of a collection. The others keep their keys and their locators.
 
@@ -43,8 +44,8 @@ pub(crate) fn is_marker(key: &[u8]) -> bool {
     layout::parse(key).is_some_and(|key| matches!(key.kind, KeyKind::Marker { .. }))
 }
 
-/// Follows a restore into an empty cluster, whose backup may have only the marker or only the locator of an entity. The
-/// keys are restored even if that fails.
+/// Follows a restore into an empty cluster, whose backup may have only the marker or only the locator of an
+/// entity. The keys are restored even if that fails.
 pub(crate) async fn repair_all(
     client: &Client,
     chain: &Chain,
@@ -72,7 +73,8 @@ pub(crate) fn collections_in(client: &Client, prefix: &[u8]) -> Vec<String> {
     names
 }
 
-/// Returns the ids that are listed without their keys, and repairs all other mismatches. A failure is only a warning.
+/// Returns the ids that are listed without their keys, and repairs all other mismatches. A failure is only a
+/// warning.
 pub(crate) async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> BTreeSet<String> {
     let mut keyless = BTreeSet::new();
     let checking = async {
@@ -92,7 +94,8 @@ pub(crate) async fn repair(client: &Client, name: &str, progress: Progress<'_>) 
     };
     if let Err(error) = checking.await {
         progress(format!(
-            "warning: the collection {name} was not checked: {error}; run `godwit collection check {name} --repair`"
+            "warning: the collection {name} was not checked: {error}; run \
+             `godwit collection check {name} --repair`"
         ));
     }
     keyless
@@ -119,8 +122,9 @@ async fn repair_one(
 pub(crate) fn warn_of_keyless(name: &str, count: usize, progress: Progress<'_>) {
     if count > 0 {
         progress(format!(
-            "warning: entities of the collection {name} that are listed without their keys: {count}. Restore each \
-             from a whole point with --entity, or remove them with `godwit collection check {name} --repair`"
+            "warning: entities of the collection {name} that are listed without their keys: {count}. \
+             Restore each from a whole point with --entity, or remove them with \
+             `godwit collection check {name} --repair`"
         ));
     }
 }

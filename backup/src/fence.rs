@@ -1,7 +1,7 @@
 //! The fence of a restore, which closes what it writes to the cluster's other clients.
 //!
-//! Only a [`Fence`] has a client that hosts accept a restore's writes from. It stays in force when its process dies,
-//! until the restore is repeated or abandoned.
+//! Only a [`Fence`] has a client that hosts accept a restore's writes from. It stays in force when its
+//! process dies, until the restore is repeated or abandoned.
 
 use std::collections::BinaryHeap;
 use std::sync::atomic::{AtomicBool, Ordering};

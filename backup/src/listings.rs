@@ -1,6 +1,7 @@
 //! What a backup has of each entity of a collection: a merge of its saved locators and markers by id.
 //!
-//! The two agree, except in a partial restore point and in a backup of a cluster that has lost half of a transaction.
+//! The two agree, except in a partial restore point and in a backup of a cluster that has lost half of a
+//! transaction.
 
 use bytes::Bytes;
 use client::entity::layout::{self, KeyKind};

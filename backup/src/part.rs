@@ -3,8 +3,9 @@
 //! Only differences are written. So watchers see no event for an unchanged key, a dry run is the same join without
 //! writes, and an interrupted restore continues when it is repeated. A [`Fence`] hides the steps.
 //!
-//! A single entity is read and written through its API, wherever it is now. The entities of a whole collection are first
-//! [brought to their saved slots](crate::directory), and their stored keys are then joined like any other range.
+//! A single entity is read and written through its API, wherever it is now. The entities of a whole
+//! collection are first [brought to their saved slots](crate::directory), and their stored keys are then
+//! joined like any other range.
 
 use std::sync::atomic::AtomicU64;
 

@@ -5,7 +5,8 @@
 //! whole: it writes the same again. Afterwards the cluster is read and held against the backup, pair by pair.
 //!
 //! What is not brought back: revisions and versions, which the new shards count themselves, and leases. A key that hung on
-//! a lease gets a new one that nobody renews, unless it is left out. A [`Fence`] keeps other clients away meanwhile.
+//! a lease gets a new one that nobody renews, unless it is left out. A [`Fence`] keeps other clients away
+//! meanwhile.
 
 use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -132,8 +133,8 @@ pub enum RestoreError {
     Entity(#[from] client::entity::EntityError),
     /// Entities cannot return to the slots that they were saved in. No pair was written.
     #[error(
-        "nothing was restored: these entities have moved since the backup, and cannot move back: {}. For each, unpin \
-         or delete it. With --exact and a whole point, they are replaced instead",
+        "nothing was restored: these entities have moved since the backup, and cannot move back: {}. \
+         For each, unpin or delete it. With --exact and a whole point, they are replaced instead",
         with_obstacles(entities)
     )]
     EntitiesElsewhere {

@@ -98,8 +98,8 @@ pub(crate) async fn carry_append_floor(
         .await
 }
 
-/// Raises the append floors of a collection's slots to the highest among them. An entity that the restore destroys may
-/// be created again in any slot.
+/// Raises the append floors of a collection's slots to the highest among them. An entity that the restore
+/// destroys may be created again in any slot.
 pub(crate) async fn share_append_floor(
     client: &Client,
     collection: &str,
@@ -129,8 +129,8 @@ pub(crate) async fn share_append_floor(
             ..
         }) => {
             progress(format!(
-                "warning: without the right to write all keys, the order of appends is not kept for entities of \
-                 {collection} that this restore destroys"
+                "warning: without the right to write all keys, the order of appends is not kept for \
+                 entities of {collection} that this restore destroys"
             ));
             Ok(())
         }

@@ -1,8 +1,9 @@
 //! The drill in which an exact restore undoes moves and writes of entities, while feeds keep copies of them.
 //!
-//! After a backup, one entity is moved, one is pinned elsewhere, one is destroyed and one is created, and those that
-//! exist are overwritten. The copies that `changes`, the entities' watches and the collection's watch keep must equal the
-//! store before and after the restore, and after a later write. A feed that is told to start again does so.
+//! After a backup, one entity is moved, one is pinned elsewhere, one is destroyed and one is created, and
+//! those that exist are overwritten. The copies that `changes`, the entities' watches and the collection's
+//! watch keep must equal the store before and after the restore, and after a later write. A feed that is told
+//! to start again does so.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -54,8 +54,8 @@ pub enum Part {
     ForcedRecovery,
     /// All hosts are killed, and their data directories backed up
     OfflineBackup,
-    /// That backup is restored over later changes, and with entities their collection is restored exactly beside
-    /// feeds; adds offline-backup
+    /// That backup is restored over later changes, and with entities their collection is restored exactly
+    /// beside feeds; adds offline-backup
     Restore,
     /// Outages must raise alarms, and alarms must clear; part of every swarm
     Health,

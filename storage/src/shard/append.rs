@@ -9,9 +9,10 @@
 //! so a session remembers all keys in eight bytes. A prepared part takes its number when it is resolved, and leaves it
 //! under its appends' *receipts*, which are request ids.
 //!
-//! What must hold: the floor is at least the number of every key that was ever appended in the shard's range, or that a
-//! restore or an import has brought there. Splits, merges, entity moves and backups carry it, and deleting keys does not
-//! lower it. An ordinary put of a key of that form leaves it alone, and an append never replaces such a key.
+//! What must hold: the floor is at least the number of every key that was ever appended in the shard's range,
+//! or that a restore or an import has brought there. Splits, merges, entity moves and backups carry it, and
+//! deleting keys does not lower it. An ordinary put of a key of that form leaves it alone, and an append
+//! never replaces such a key.
 
 use std::collections::BTreeMap;
 
@@ -32,13 +33,14 @@ const PLACEHOLDER: &[u8] = b"~ffffffffffffffff";
 const NUMBERS_PER_MS: u64 = 1 << 16;
 /// Keeps a wrong clock from using up the numbers.
 const CLOCK_MS_MAX: u64 = 1 << 46;
-/// An imported key counts only if its number is at most a hundred years ahead, so that no client can use them up either.
+/// An imported key counts only if its number is at most a hundred years ahead, so that no client can use them
+/// up either.
 const KEY_AHEAD_MAX: u64 = super::ttl::TTL_MS_MAX * NUMBERS_PER_MS;
-/// The same for another shard's floor. An import may have raised that to the limit above, and it must still count after
-/// further appends, with the gap of a restore, and by a slower clock.
+/// The same for another shard's floor. An import may have raised that to the limit above, and it must still
+/// count after further appends, with the gap of a restore, and by a slower clock.
 const FLOOR_AHEAD_MAX: u64 = 2 * KEY_AHEAD_MAX;
-/// What a list skips if one of its keys is taken. Keys that were appended elsewhere cluster at the start of each
-/// millisecond, and one such step leaves a cluster.
+/// What a list skips if one of its keys is taken. Keys that were appended elsewhere cluster at the start of
+/// each millisecond, and one such step leaves a cluster.
 const TAKEN_NUMBERS: u64 = 4_099;
 /// What a forced recovery skips: about a minute of the clock.
 const LOST_NUMBERS: u64 = 1 << 32;

@@ -23,7 +23,7 @@ use crate::{
 };
 
 const HELD_BYTES_MAX: usize = 256 << 20;
-/// Only a restore or a forced recovery leaves an entity's events unmatched for good.
+/// Only a forced recovery, or the repair of a partial restore, leaves an entity's events unmatched for good.
 const HELD_TIME_MAX: Duration = Duration::from_secs(120);
 /// How often an idle watch checks what it lacks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -352,7 +352,7 @@ impl CollectionWatch {
         let message = match self.reorder.oldest() {
             Some((since, id)) if self.waited > since + HELD_TIME_MAX => format!(
                 "the events of the entity {id:?} have not matched its directory entry for {HELD_TIME_MAX:?}, \
-                 as after a restore or a forced recovery"
+                 as after a forced recovery"
             ),
             _ if self.reorder.bytes() > HELD_BYTES_MAX => {
                 format!("over {HELD_BYTES_MAX} bytes of events wait for other shards")

@@ -27,7 +27,8 @@ impl Client {
     /// Makes all of that so at one instant. An entity that it creates has no keys.
     ///
     /// # Errors
-    /// It refuses an entity that is in another slot. The limits of a transaction apply, and each entity takes two writes.
+    /// It refuses an entity that is in another slot. The limits of a transaction apply, and each entity takes
+    /// two writes.
     #[doc(hidden)]
     pub fn restore_entities<'f>(
         &'f self,

@@ -47,7 +47,7 @@ enum Break {
 
 impl Entity {
     /// The position after the end of a stay in `slot`. It skips the puts of a move, but not those of a creation.
-    /// `None`: the histories are compacted, or contradict each other as after a restore.
+    /// `None`: the histories are compacted, or contradict each other as after a forced recovery.
     pub(super) fn position_after<'f>(
         &'f self,
         known: &'f mut Trail,

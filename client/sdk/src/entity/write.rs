@@ -42,8 +42,8 @@ impl Client {
             .is_some_and(|id| id.starts_with('/'))
     }
 
-    /// A handle that may write the stored keys of collections as they are. Anything but a restore would corrupt them, and
-    /// hosts accept markers and locators only from a restore that is running.
+    /// A handle that may write the stored keys of collections as they are. Anything but a restore would
+    /// corrupt them, and hosts accept markers and locators only from a restore that is running.
     #[doc(hidden)]
     #[must_use]
     pub fn for_restore(&self) -> Self {

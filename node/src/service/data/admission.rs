@@ -22,7 +22,8 @@ use super::queues::{Lanes, turns_at_home};
 use super::reads::{applied_snapshot, read_in_turn};
 use super::spread::Part;
 use super::{
-    appends, claims, closure, confinement, deletions, entry_limits, holder_reads, markers, reply, stale,
+    appends, carried, claims, closure, confinement, deletions, entry_limits, holder_reads, markers, reply,
+    stale,
 };
 use crate::host::{Growth, Host, LocalShard};
 
@@ -42,7 +43,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     if part.requests.is_empty() {
         return;
     }
-    super::carried::check(host, local, &mut part);
+    carried::check(host, local, &mut part);
     entry_limits::reject_oversized(host, local, &mut part);
     part.refuse(|request| claims::orphan(host, request).or_else(|| claims::misstaged(host, request)));
     deletions::count_ranges(host, local, &mut part);

@@ -1,11 +1,12 @@
 //! The guard that lets only stored data pass a lowered limit in a move.
 //!
-//! Any client can mark a write as `carries`, or stage keys. So while a limit is lowered, the pairs that need the former
-//! one are compared with the entity that the commit names as its source. That is locked by then, and is read at its
-//! shard's revision, past the lock.
+//! Any client can mark a write as `carries`, or stage keys. So while a limit is lowered, the pairs that need
+//! the former one are compared with the entity that the commit names as its source. That is locked by then,
+//! and is read at its shard's revision, past the lock.
 //!
-//! A commit that fails the comparison is not refused here, since it may be the retry of one whose source is gone. It
-//! enters the log with a marker that cannot exist: its session then replays the earlier outcome, or else it conflicts.
+//! A commit that fails the comparison is not refused here, since it may be the retry of one whose source is
+//! gone. It enters the log with a marker that cannot exist: its session then replays the earlier outcome, or
+//! else it conflicts.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +62,8 @@ struct Unpacking {
 /// `None`: a chunk is missing, or holds no actions.
 type Unpacked = Result<Option<(Claims, Vec<Reservation>)>, Postponed>;
 
-/// Takes the mark off what is no move, and takes out the moves that must be compared. They are submitted again afterwards.
+/// Takes the mark off what is no move, and takes out the moves that must be compared. They are submitted
+/// again afterwards.
 pub(super) fn check(host: &Host, local: &LocalShard, part: &mut Part) {
     if !part.requests.iter().any(is_unchecked) {
         return;
@@ -118,7 +120,8 @@ fn exceeds(lowered: &Limits, key_bytes: usize, value: &[u8]) -> bool {
     key_bytes as u64 > lowered.key_bytes_max || value.len() as u64 > lowered.value_bytes_max
 }
 
-/// The puts that need a former limit. `None` unless they are plain values for the entity that a commit brings.
+/// The puts that need a former limit. `None` unless they are plain values for the entity that a commit
+/// brings.
 fn inline_claims(request: &Decoded, lowered: &Limits) -> Option<Claims> {
     let (part, prefix) = (request.step()?.part()?, [&owner_of(request)[..], &[0]].concat());
     let are_many = part.writes.len() as u64 > lowered.transaction_actions_max;
@@ -201,8 +204,8 @@ async fn is_stored(
     Ok(false)
 }
 
-/// The markers at which the transaction's deletions and other parts begin, if they are of the same entity. A repair gives
-/// a surplus copy a longer id.
+/// The markers at which the transaction's deletions and other parts begin, if they are of the same entity. A
+/// repair gives a surplus copy a longer id.
 fn sources(request: &Decoded) -> BTreeSet<Bytes> {
     let owner = owner_of(request);
     let (Some(commit), Some(target)) = (commit_of(request), layout::parse(&owner)) else {
@@ -305,7 +308,8 @@ impl Unpacking {
         ControlFlow::Continue(())
     }
 
-    /// Applies the actions that are complete, and returns the memory of their claims. `None` if one is malformed.
+    /// Applies the actions that are complete, and returns the memory of their claims. `None` if one is
+    /// malformed.
     fn take_actions(&mut self) -> Option<usize> {
         let mut bytes = 0;
         loop {

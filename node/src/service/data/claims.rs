@@ -47,8 +47,8 @@ pub(super) fn refuse_plain(host: &Host, local: &LocalShard, part: &mut Part) {
     }
 }
 
-/// Refuses a write under a collection's prefix, unless it is marked as an entity's and stays within one. A marker or a
-/// locator changes only together with the other, which takes a step, or in a restore.
+/// Refuses a write under a collection's prefix, unless it is marked as an entity's and stays within one. A
+/// marker or a locator changes only together with the other, which takes a step, or in a restore.
 fn plain_write(collections: &[CollectionRoute], request: &Decoded) -> Option<Reply> {
     let is_marked = request.mutation()?.entity.is_some();
     let is_allowed = |key: StoredKey<'_>| {

@@ -1,4 +1,5 @@
-//! Restores of collections into a cluster that is in use: what feeds see, what is refused, and the order of appends.
+//! Restores of collections into a cluster that is in use: what feeds see, what is refused, and the order of
+//! appends.
 
 use std::collections::BTreeMap;
 
