@@ -109,11 +109,16 @@ impl Directories {
     ) -> Result<(), RestoreError> {
         let (client, mut directories, mut refused) = (&fence.client, Vec::new(), Refused::new());
         for name in &self.collections {
+            let is_replaced = newer == NewerKeys::Delete && !entities::is_incomplete(chain, name);
+            // It gets no write, and may lie outside the fence. A repair's copy would miss writes there.
+            if !is_replaced && Listings::open(chain, name)?.next().is_none() {
+                continue;
+            }
             let directory = Directory {
                 client,
                 chain,
                 name,
-                is_replaced: newer == NewerKeys::Delete && !entities::is_incomplete(chain, name),
+                is_replaced,
                 keyless: entities::repair(client, name, progress).await,
             };
             match directory.is_replaced {

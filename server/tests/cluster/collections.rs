@@ -247,6 +247,26 @@ async fn a_restore_keeps_an_entity_that_was_saved_as_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_moves_nothing_in_a_collection_that_it_does_not_close() {
+    let cluster = Cluster::start(1, 1).await;
+    let (sh, client) = (Shell::new(&cluster.addresses()), cluster.client().await);
+    client.put("k", "saved").await.unwrap();
+    sh.run("g backup create full");
+    create(&cluster.admin()).await;
+    let surplus = [("users/at/000/x", ""), ("users/where/x", "000 deleted")];
+    forge(&cluster, &client, async |raw| {
+        for (key, value) in surplus {
+            raw.put(key, value).await.unwrap();
+        }
+    })
+    .await;
+    sh.run("g backup restore full --into-non-empty");
+    let stored = client.scan(KeyRange::prefix("users/"), 10).collect().await;
+    let keys = Vec::from_iter(stored.unwrap().into_iter().map(|pair| pair.key));
+    assert_eq!(keys, surplus.map(|(key, _)| key));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_is_no_access_to_an_entity() {
     let cluster = Cluster::start(1, 1).await;
     let (admin, client) = (cluster.admin(), cluster.client().await);
