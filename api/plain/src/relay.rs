@@ -63,7 +63,7 @@ pub(crate) struct Relay {
 /// Room that the relay has waited for. It covers the meters until the first changes take it.
 struct Prepaid {
     room: Slot,
-    _reordered: Option<Reservation>,
+    reordered: Option<Reservation>,
     until: Instant,
 }
 
@@ -129,11 +129,12 @@ impl Relay {
         loop {
             let (batch, room) = match self.expiring(&mut prepaid, source.next(&mut watch)).await? {
                 Next::Changes(batch, bytes) => {
-                    let room = prepaid.take().map(|prepaid| prepaid.room);
+                    let (room, reordered) = prepaid.take().map(|it| (it.room, it.reordered)).unzip();
                     let Some(room) = room.or_else(|| self.window.try_reserve(bytes)) else {
                         return Ok(bytes);
                     };
                     self.settle();
+                    drop(reordered);
                     (batch, room)
                 }
                 Next::Progress(batch, bytes) => match self.window.try_reserve(bytes) {
@@ -155,8 +156,8 @@ impl Relay {
             {
                 return output;
             }
-            *prepaid = None;
             self.settle();
+            *prepaid = None;
         }
         next.await
     }
@@ -186,6 +187,7 @@ impl Relay {
         Ok((room, reordered))
     }
 
+    /// Call it before prepaid room is freed, or a waiter would be granted memory that is still in use.
     fn settle(&self) {
         self.received.settle();
         self.reordered.settle();
@@ -196,7 +198,7 @@ impl Prepaid {
     fn new(room: Slot, reordered: Option<Reservation>) -> Self {
         Self {
             room,
-            _reordered: reordered,
+            reordered,
             until: Instant::now() + PREPAID_TIME_MAX,
         }
     }
@@ -276,6 +278,19 @@ mod tests {
             holders.clear();
             let response = timeout(3 * PREPAID_TIME_MAX, late.next()).await;
             assert!(matches!(response, Ok(Some(Ok(_)))), "{stage:?}: {response:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_of_a_prepayment_lets_no_waiter_into_a_full_pool() {
+        for stage in [Stage::Response, Stage::Reorder] {
+            let budget = Budget::new(256 * MIB, 0);
+            let blocker = budget.open("", None).try_reserve(stage, 20 * MIB).unwrap();
+            let _waiters = Vec::from_iter((0..3).map(|_| start(&budget, stage, 20 * MIB, false)));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            drop(blocker);
+            tokio::time::sleep(4 * PREPAID_TIME_MAX).await;
+            assert_eq!(budget.used_bytes(stage), 20 * MIB, "{stage:?}");
         }
     }
 

@@ -66,11 +66,13 @@ impl WatchMeter {
 
     fn fit(&self, state: &mut State) {
         let bytes = state.used_bytes.saturating_sub(state.prepaid_bytes);
-        match &mut state.reservation {
-            reservation if bytes == 0 => *reservation = None,
-            Some(reservation) => reservation.resize(bytes),
-            None => state.reservation = Some(self.account.charge(self.stage, bytes)),
+        if bytes == 0 {
+            state.reservation = None;
+            return;
         }
+        // These bytes were granted. Charging them as new ones could close the connection.
+        let empty = || self.account.charge(self.stage, 0);
+        state.reservation.get_or_insert_with(empty).resize(bytes);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -103,5 +105,42 @@ impl client::Meter for WatchMeter {
         let mut state = self.state();
         state.used_bytes -= bytes;
         self.fit(&mut state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use client::Meter;
+    use godwit_budget::{Budget, Socket};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    struct Open;
+
+    impl Socket for Open {
+        fn transferred_bytes(&self) -> u64 {
+            0
+        }
+
+        fn disconnect(&self) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_large_prepayment_closes_no_connection() {
+        let budget = Budget::new(256 * MIB, 0);
+        let socket: Arc<dyn Socket> = Arc::new(Open);
+        let account = budget.open("", Some(Arc::downgrade(&socket)));
+        let room = account.try_reserve(Stage::Response, 96 * MIB).unwrap();
+        let meter = WatchMeter::new(&account, Stage::Response);
+        meter.prepay(room.bytes());
+        assert!(meter.try_take(2 * MIB));
+        meter.settle();
+        drop(room);
+        assert_eq!(account.held_bytes(Stage::Response), 2 * MIB);
+        assert_eq!(budget.evictions(), 0);
     }
 }
