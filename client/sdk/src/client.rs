@@ -508,6 +508,13 @@ impl Client {
         self.cluster.shared.counters.read()
     }
 
+    /// How many attempts, of all handles, were refused for lack of memory. An unknown outcome hides them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_refusals(&self) -> u64 {
+        self.cluster.shared.counters.memory_refusals.count()
+    }
+
     pub(crate) fn shared(&self) -> &Shared {
         &self.cluster.shared
     }

@@ -552,6 +552,9 @@ impl<'a> Call<'a> {
         tracing::debug!(host = %route.address, shard = route.shard.id, ?kind, cause, "setback");
         self.possibly_executed |= kind == Kind::Unknown && self.operation.is_mutation();
         let lacks_memory = kind == Kind::NoMemory;
+        if lacks_memory {
+            self.cluster.shared.counters.memory_refusals.add(1);
+        }
         match kind {
             Kind::Refused(refusal) => return Err(self.failure(End::Refused(refusal), cause)),
             _ if self.attempts >= self.cluster.shared.config.retry.attempts_max => {

@@ -58,6 +58,7 @@ pub(crate) struct Counters {
     pub(crate) connections: Counter,
     pub(crate) frames: Counter,
     pub(crate) requests: Counter,
+    pub(crate) memory_refusals: Counter,
 }
 
 /// A count that only grows.
@@ -69,7 +70,7 @@ impl Counter {
         self.0.fetch_add(count, Relaxed);
     }
 
-    fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }

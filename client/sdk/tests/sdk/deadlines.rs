@@ -219,6 +219,22 @@ async fn a_lack_of_memory_is_retried_and_then_has_an_error_of_its_own() {
 }
 
 #[tokio::test]
+async fn refusals_for_memory_are_counted_behind_an_unknown_outcome() {
+    let (cluster, _hosts) = FakeCluster::start(1, &[]).await;
+    let mut config = cluster.config();
+    config.retry.attempts_max = 4;
+    let client = Client::connect(config).await.unwrap();
+    client.put("k", "1").await.unwrap();
+    cluster.inject(Fault::UnknownBefore);
+    for _ in 0..3 {
+        cluster.inject(Fault::NoMemory);
+    }
+    let error = client.put("k", "2").await.unwrap_err();
+    assert!(error.is_outcome_unknown(), "{error}");
+    assert_eq!(client.memory_refusals(), 3);
+}
+
+#[tokio::test]
 async fn attempts_have_a_limit_and_refused_ones_leave_no_doubt() {
     for code in [Code::Unavailable, Code::Overloaded, Code::Deadline] {
         let (cluster, _hosts) = FakeCluster::start(1, &[]).await;

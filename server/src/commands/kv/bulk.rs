@@ -173,6 +173,7 @@ pub(crate) fn write_line(
 pub(crate) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u64>, VerbError> {
     let (mut is_waiting, mut tally) = (false, Tally::new());
     loop {
+        let refusals = client.memory_refusals();
         let deleted = client
             .transact(Transaction::new().then(Action::delete_range(range.clone())))
             .await;
@@ -186,9 +187,9 @@ pub(crate) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
             Err(error) if is_too_much(&error) && !overlaps_collection(client, range) => break,
             Err(error) => error,
         };
-        let lack = lack_of_memory(&error);
+        let lack = lack_of_memory(&error, client.memory_refusals() > refusals);
         tally.note(Err(&error));
-        // An attempt that got no answer does not name the lack, so one other failure is repeated.
+        // A host that lacks memory may answer no attempt at all, so one other failure is repeated.
         let was_waiting = std::mem::replace(&mut is_waiting, lack.is_some());
         match lack {
             Some(cause) => wait_for_memory(cause).await,
@@ -243,7 +244,7 @@ async fn delete_pages(
     range: &KeyRange,
     tally: &mut Tally,
 ) -> Result<Option<String>, VerbError> {
-    let has_failed = &AtomicBool::new(false);
+    let (has_failed, refusals) = (&AtomicBool::new(false), client.memory_refusals());
     let pages = stream::try_unfold(
         Some(client.scan_keys(range.clone(), usize::MAX)),
         |scan| async move {
@@ -268,12 +269,13 @@ async fn delete_pages(
             tally.note(deleted.as_ref().copied());
             if let Err(error) = deleted {
                 has_failed.store(true, Relaxed);
-                lack = lack.or_else(|| lack_of_memory(&error).map(str::to_owned));
+                let was_refused = client.memory_refusals() > refusals;
+                lack = lack.or_else(|| lack_of_memory(&error, was_refused).map(str::to_owned));
                 failure = failure.or_else(|| Some(unwritten(&first, error)));
             }
         }
     }
-    // A deletion with an unanswered attempt does not name the lack. The next pass repeats any other failure.
+    // The next pass repeats any other failure.
     match failure {
         Some(error) if lack.is_none() => Err(tally.progress.interrupted(error)),
         _ => Ok(lack),
@@ -321,10 +323,14 @@ fn is_too_much(error: &MutationError) -> bool {
     )
 }
 
-/// The cause, if a host refused a write for its memory until the deadline.
-pub(crate) fn lack_of_memory(error: &MutationError) -> Option<&str> {
+/// The cause, if a write has failed for lack of memory. After an unanswered attempt its error cannot say so.
+/// Then `was_refused` decides: whether a host has refused any attempt for memory meanwhile.
+pub(crate) fn lack_of_memory(error: &MutationError, was_refused: bool) -> Option<&str> {
     match error {
         MutationError::NoMemory { message } => Some(message),
+        _ if was_refused && error.is_outcome_unknown() => {
+            Some("a host has too little for the write (limits.memory_bytes_max)")
+        }
         _ => None,
     }
 }
@@ -350,6 +356,20 @@ fn overlaps_collection(client: &Client, range: &KeyRange) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unanswered_attempt_does_not_hide_a_lack_of_memory() {
+        let unanswered = MutationError::UnknownOutcome {
+            attempts: 9,
+            cause: String::new(),
+        };
+        let invalid = MutationError::Invalid {
+            message: String::new(),
+        };
+        assert!(lack_of_memory(&unanswered, true).is_some());
+        assert_eq!(lack_of_memory(&unanswered, false), None);
+        assert_eq!(lack_of_memory(&invalid, true), None);
+    }
 
     #[test]
     fn a_sum_is_given_only_if_no_reply_was_lost() {

@@ -34,6 +34,8 @@ const IDLE_PASSES_MAX: u32 = 6;
 pub(crate) struct Writer<'w> {
     pub(crate) client: &'w Client,
     pub(crate) access: Access,
+    /// The client's count of refusals for memory when this pass began.
+    refusals: u64,
     ledger: Mutex<Ledger<'w>>,
 }
 
@@ -70,6 +72,7 @@ pub(crate) async fn write(
     let mut writer = Writer {
         client,
         access,
+        refusals: client.memory_refusals(),
         ledger,
     };
     let mut patience = Patience::default();
@@ -86,6 +89,7 @@ pub(crate) async fn write(
             Some(cause) if patience.lasts(confirmed) => {
                 notice(format!("waiting for memory: {}", escaped(cause.as_bytes())));
                 ledger.end_line = u64::MAX;
+                writer.refusals = client.memory_refusals();
             }
             Some(_) => {
                 notice(format!(
@@ -168,7 +172,7 @@ impl<'w> Writer<'w> {
 
     /// Notes that one request for these puts has failed, under the first line among them.
     pub(crate) fn fail_puts(&self, puts: &[Put<'_>], error: MutationError) {
-        if let Some(cause) = lack_of_memory(&error) {
+        if let Some(cause) = lack_of_memory(&error, self.client.memory_refusals() > self.refusals) {
             self.ledger().lack = Some(cause.to_owned());
         }
         if let Some(put) = puts.iter().min_by_key(|put| put.line()) {
