@@ -506,7 +506,7 @@ async fn entities_that_two_callers_create_in_two_regions_exist_once() {
 }
 
 #[tokio::test]
-async fn an_import_waits_for_memory_before_it_gives_up() {
+async fn an_import_tries_ordinary_puts_before_it_fails_for_memory() {
     let mut cluster = Cluster::processes(1);
     cluster.launch().await;
     let (sh, host) = (Shell::new(&cluster.addresses()), &mut cluster.hosts[0]);
@@ -517,13 +517,13 @@ async fn an_import_waits_for_memory_before_it_gives_up() {
     let said = sh.run(
         "retry g kv count; until { g admin alarms || true; } | grep NOMEMORY >&2; do sleep 0.1; done
          { echo key,value; seq -f %g,v 2000; } >rows
-         until grep -qs 'no memory came free' said && grep -q '(line 2)' said; do
+         until grep -qs 'continuing key by key' said && grep -q '(line 2)' said; do
              if g kv import rows --deadline-ms 1000 2>said; then exit 1; fi
          done
          cat said",
     );
     for part in [
-        "waiting for memory",
+        "continuing key by key",
         "(line 2)",
         "imported 0 rows before the error",
     ] {

@@ -167,7 +167,7 @@ impl Replica<'_> {
             Ok(()) => Ok(()),
             // Clients retry this refusal.
             Err(Shortage::Burst(_)) => Err(Error::Overloaded),
-            Err(Shortage::Host(_) | Shortage::Share(_)) => Err(Error::NoSpace),
+            Err(Shortage::Host(_) | Shortage::Share(_) | Shortage::Reserve(_)) => Err(Error::NoSpace),
         }
     }
 

@@ -28,6 +28,10 @@ impl Client {
     #[doc(hidden)]
     pub const IMPORT_USER: &str = "godwit-import";
 
+    /// The same for an import that can wait for memory. Hosts refuse it before other clients.
+    #[doc(hidden)]
+    pub const YIELDING_IMPORT_USER: &str = "godwit-import-yielding";
+
     /// A handle that is served where the restore with this id has closed the cluster.
     #[doc(hidden)]
     #[must_use]

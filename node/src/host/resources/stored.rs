@@ -45,8 +45,8 @@ pub enum Growth {
     Write(u64),
     /// Part of a restore, which may exceed the share: its data fitted once.
     Restore(u64),
-    /// Part of an import of native keys. However small its batches are, it leaves room for splits and for
-    /// other clients.
+    /// Part of a large import of native keys. However small its batches are, it leaves room for splits and
+    /// for other clients.
     Import(u64),
     /// Grants of native leases, for which only the holder's leases count.
     Leases(u64),
@@ -66,6 +66,11 @@ pub enum Shortage {
          wait for the retention to pass, or add memory or a host"
     )]
     Share(u64),
+    /// Only imports are refused, whatever holds the memory.
+    #[error(
+        "host {0} keeps the rest of its memory limit (limits.memory_bytes_max) for splits and other clients"
+    )]
+    Reserve(u64),
     /// It ends with the next sample or checkpoint.
     #[error("writes arrive too fast for host {0}'s memory limit (limits.memory_bytes_max)")]
     Burst(u64),
@@ -323,7 +328,7 @@ impl Stored {
             && judges(self.is_native_index_large.load(Relaxed))
         {
             if matches!(growth, Growth::Import(_)) && claimable <= self.import_reserve_bytes.load(Relaxed) {
-                return Err(Shortage::Share(here.0));
+                return Err(Shortage::Reserve(here.0));
             }
             charge = charge
                 .min(room(here, counted(holding.kept()), admitted, claimable)?)
@@ -435,6 +440,15 @@ mod tests {
             );
             assert_eq!(admit(filled + split, Growth::Write(100)), Ok(()), "{other}");
         }
+    }
+
+    #[test]
+    fn the_reserve_does_not_blame_the_native_keys() {
+        let stored = stored();
+        stored.note_sample(200 * MIB, 170 * MIB, 0);
+        let admit = |growth| stored.admit(HERE, &[], None, growth);
+        assert_eq!(admit(Growth::Import(100)), Err(Shortage::Reserve(1)));
+        assert_eq!(admit(Growth::Write(100)), Ok(()));
     }
 
     #[test]

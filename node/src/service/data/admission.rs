@@ -85,7 +85,7 @@ fn refuse_when_full(host: &Host, local: &LocalShard, part: &mut Part) {
     admit_grants(host, local, part);
     for (writer, growth) in [
         (Writer::Restore, Growth::Restore as fn(u64) -> Growth),
-        (Writer::Import, Growth::Import),
+        (Writer::YieldingImport, Growth::Import),
         (Writer::Application, Growth::Write),
     ] {
         admit_growth(host, local, part, growth, |it| match Writer::of(it) == writer {
@@ -99,7 +99,7 @@ fn refuse_when_full(host: &Host, local: &LocalShard, part: &mut Part) {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Writer {
     Restore,
-    Import,
+    YieldingImport,
     Application,
 }
 
@@ -108,7 +108,7 @@ impl Writer {
     fn of(request: &Request) -> Self {
         match closure::restore_id(request) {
             Some(_) => Self::Restore,
-            None if request.user_id == Client::IMPORT_USER => Self::Import,
+            None if request.user_id == Client::YIELDING_IMPORT_USER => Self::YieldingImport,
             None => Self::Application,
         }
     }

@@ -189,8 +189,8 @@ fn batch(host: &Host, local: &LocalShard, stamp_ms: u64, openings: Vec<Bytes>, p
     if local.store.rules() < Rules::V10 && host.cluster_version() < ClusterVersion::APPEND_FLOORS {
         return stamp.encode_under(Rules::V9, stamp_ms, mutations);
     }
-    let imports =
-        requests(parts).filter(|it| it.user_id == Client::IMPORT_USER || closure::restore_id(it).is_some());
+    let is_importer = |user: &str| user == Client::IMPORT_USER || user == Client::YIELDING_IMPORT_USER;
+    let imports = requests(parts).filter(|it| is_importer(&it.user_id) || closure::restore_id(it).is_some());
     for put in imports.filter_map(Decoded::operation).flat_map(|it| it.puts()) {
         stamp.note_imported_key(&put.key);
     }

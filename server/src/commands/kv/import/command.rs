@@ -13,7 +13,7 @@ use super::check::{Destinations, check};
 use super::flags::ImportArgs;
 use super::rows::{Records, Source, in_line};
 use super::window::Window;
-use super::write::write;
+use super::write::{Pace, write};
 use crate::VerbError;
 use crate::commands::kv::bulk::Progress;
 use crate::commands::kv::entity::Access;
@@ -33,6 +33,8 @@ pub(crate) async fn import(
     // The import's own writes must not draw entities out of their regions.
     let access = args.region_field.as_ref().map_or(access, |_| Access::Passive);
     let (mut window, mut progress) = (Window::default(), Progress::new("imported", "row"));
+    // An import is large if it fills a window.
+    let mut pace = None;
     while let Some(mut record) = records.next().map_err(|error| progress.interrupted(error))? {
         if !record.is_leased {
             let resolved = destinations.resolve(&mut record).await;
@@ -40,10 +42,18 @@ pub(crate) async fn import(
             window.push(record);
         }
         if window.is_full() {
-            write(client, access, std::mem::take(&mut window), &mut progress).await?;
+            let (full, first) = (std::mem::take(&mut window), pace.unwrap_or(Pace::Yielding));
+            pace = Some(write(client, access, first, full, &mut progress).await?);
         }
     }
-    write(client, access, window, &mut progress).await?;
+    write(
+        client,
+        access,
+        pace.unwrap_or(Pace::Batches),
+        window,
+        &mut progress,
+    )
+    .await?;
     let document = json!({
         "imported": progress.keys,
         "replaced": counts.replaced,

@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, join_all};
 use godwit_backup::{Room, is_refusal};
 
 use super::window::Put;
-use super::write::{Writer, run_all, split_while};
+use super::write::{Pace, Writer, run_all, split_while};
 use crate::VerbError;
 use crate::text::abridged;
 
@@ -118,12 +118,15 @@ impl Writer<'_> {
         puts: &[Vec<Put<'_>>],
         region: Option<&str>,
     ) -> Result<Vec<bool>, EntityError> {
+        if self.pace == Pace::Singles {
+            return Ok(vec![false; groups.len()]);
+        }
         let mut entities = Vec::new();
         for (group, puts) in groups.iter().zip(puts) {
             let with_keys = puts.iter().filter(|put| !put.key().is_empty());
             entities.push(NewEntity {
                 entity: self.entity(group.name)?,
-                pairs: with_keys.map(|put| put.parts(self.client)).collect(),
+                pairs: with_keys.map(|put| put.parts(&self.client)).collect(),
             });
         }
         self.client.create_entities(&entities, region).await
@@ -174,14 +177,14 @@ impl Writer<'_> {
 
     /// False if the puts are to be written one by one.
     async fn update(&self, puts: &[Put<'_>]) -> Result<bool, EntityError> {
-        if puts.len() <= 1 {
+        if puts.len() <= 1 || self.pace == Pace::Singles {
             return Ok(false);
         }
         let mut transaction = EntityTransaction::new();
         for puts in puts.chunk_by(|a, b| a.entity() == b.entity()) {
             let entity = self.entity(puts[0].entity())?;
             for put in puts {
-                transaction = transaction.then_in(&entity, put.action(self.client));
+                transaction = transaction.then_in(&entity, put.action(&self.client));
             }
         }
         self.client.transact_entities(transaction).await.map(|_| true)
@@ -192,7 +195,7 @@ impl Writer<'_> {
             return;
         }
         let writing = async {
-            let (entity, (key, value, expiry)) = (self.entity(put.entity())?, put.parts(self.client));
+            let (entity, (key, value, expiry)) = (self.entity(put.entity())?, put.parts(&self.client));
             match key.is_empty() {
                 true => entity.create().await.map(drop),
                 false => entity.put_with_ttl(key, value, expiry).await,
@@ -213,7 +216,7 @@ impl Writer<'_> {
     }
 
     fn entity(&self, name: &str) -> Result<Entity, EntityError> {
-        self.access.entity(self.client, name)
+        self.access.entity(&self.client, name)
     }
 }
 

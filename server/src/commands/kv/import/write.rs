@@ -5,8 +5,8 @@
 //! itself, and shares that one's fate. After any other failure nothing more is sent, since each further request might
 //! wait for its whole deadline. Requests that are under way are always awaited, so that the count is right.
 //!
-//! A host that is short of memory refuses an import before other clients. The window is then sent again,
-//! until the host has folded earlier keys.
+//! A host that is short of memory refuses a large import before other clients. The window is then sent again,
+//! until the host has folded earlier keys. No import fails for memory before it has tried ordinary puts.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -27,13 +27,36 @@ use crate::text::{abridged, escaped};
 const IN_FLIGHT_MAX: usize = 512;
 /// Plain keys under way. That allows 100,000 a second over a round trip of 80 ms.
 const PAIRS_AT_ONCE: usize = 8_192;
-/// Passes over a window that write nothing for lack of memory, in a row. Each takes about one deadline.
-const IDLE_PASSES_MAX: u32 = 6;
+/// Passes over a window that write nothing for lack of memory, in a row. Each takes at least seven eighths
+/// of a deadline, so by default they outlast the retention period, after which keys can be folded.
+const IDLE_PASSES_MAX: u32 = 48;
+
+/// How an import asks for memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// Batches that leave memory to splits and other clients, and wait for it.
+    Yielding,
+    /// Batches like any client's.
+    Batches,
+    /// Key by key, since small writes are refused last.
+    Singles,
+}
+
+impl Pace {
+    const fn user(self) -> &'static str {
+        match self {
+            Self::Yielding => Client::YIELDING_IMPORT_USER,
+            Self::Batches | Self::Singles => Client::IMPORT_USER,
+        }
+    }
+}
 
 /// A window that is being written.
 pub(crate) struct Writer<'w> {
-    pub(crate) client: &'w Client,
+    /// Has the user of `pace`.
+    pub(crate) client: Client,
     pub(crate) access: Access,
+    pub(crate) pace: Pace,
     /// The client's count of refusals for memory when this pass began.
     refusals: u64,
     ledger: Mutex<Ledger<'w>>,
@@ -53,12 +76,14 @@ struct Ledger<'w> {
     lack: Option<String>,
 }
 
+/// Returns the pace for the next window.
 pub(crate) async fn write(
     client: &Client,
     access: Access,
+    pace: Pace,
     window: Window,
     progress: &mut Progress,
-) -> Result<(), VerbError> {
+) -> Result<Pace, VerbError> {
     let window = window.sorted();
     let (plain, in_entities) = window.puts();
     let ledger = Mutex::new(Ledger {
@@ -70,36 +95,36 @@ pub(crate) async fn write(
         lack: None,
     });
     let mut writer = Writer {
-        client,
+        client: client.with_user(pace.user()),
         access,
+        pace,
         refusals: client.memory_refusals(),
         ledger,
     };
     let mut patience = Patience::default();
     loop {
-        writer.write_batches(&plain).await;
+        match writer.pace {
+            Pace::Yielding | Pace::Batches => writer.write_batches(&plain).await,
+            Pace::Singles => writer.write_singles(&plain).await,
+        }
         writer.write_entities(&in_entities).await;
         client.flush().await;
         let ledger = writer.ledger.get_mut().expect("no panic under this lock");
         let Some((_, error)) = ledger.failure.take() else {
-            return Ok(());
+            return Ok(writer.pace);
         };
         let confirmed = ledger.are_confirmed.iter().filter(|it| **it).count();
-        match ledger.lack.take() {
-            Some(cause) if patience.lasts(confirmed) => {
-                notice(format!("waiting for memory: {}", escaped(cause.as_bytes())));
-                ledger.end_line = u64::MAX;
-                writer.refusals = client.memory_refusals();
-            }
-            Some(_) => {
-                notice(format!(
-                    "no memory came free in {IDLE_PASSES_MAX} deadlines. Keys stay in memory for the \
-                     retention period; a longer --deadline-ms waits for that"
-                ));
-                return Err(ledger.progress.interrupted(error));
-            }
-            None => return Err(ledger.progress.interrupted(error)),
-        }
+        let Some((cause, next)) = ledger.lack.take().zip(patience.next_pace(writer.pace, confirmed)) else {
+            return Err(ledger.progress.interrupted(error));
+        };
+        ledger.end_line = u64::MAX;
+        let action = match next {
+            Pace::Yielding | Pace::Batches => "waiting for memory",
+            Pace::Singles => "continuing key by key",
+        };
+        notice(format!("{action}: {}", escaped(cause.as_bytes())));
+        writer.client = client.with_user(next.user());
+        (writer.pace, writer.refusals) = (next, client.memory_refusals());
     }
 }
 
@@ -111,12 +136,16 @@ struct Patience {
 }
 
 impl Patience {
-    /// Whether another pass follows one that has ended for lack of memory, with so many puts confirmed in
-    /// all.
-    fn lasts(&mut self, confirmed: usize) -> bool {
+    /// What follows a pass that has ended for lack of memory, with so many puts confirmed in all. `None`: the
+    /// import fails.
+    fn next_pace(&mut self, pace: Pace, confirmed: usize) -> Option<Pace> {
         let is_idle = std::mem::replace(&mut self.confirmed, confirmed) == confirmed;
         self.idle_passes = if is_idle { self.idle_passes + 1 } else { 0 };
-        self.idle_passes < IDLE_PASSES_MAX
+        match pace {
+            Pace::Yielding if self.idle_passes < IDLE_PASSES_MAX => Some(Pace::Yielding),
+            Pace::Yielding | Pace::Batches => Some(Pace::Singles),
+            Pace::Singles => None,
+        }
     }
 }
 
@@ -125,12 +154,21 @@ impl<'w> Writer<'w> {
     async fn write_batches(&self, puts: &[Put<'_>]) {
         let (mut rest, mut batches) = (puts, Vec::new());
         while let Some(first) = rest.first() {
-            let mut room = Room::in_shard_of(self.client, first.key());
+            let mut room = Room::in_shard_of(&self.client, first.key());
             let batch = split_while(&mut rest, |put| room.take_pair(put.key(), put.value_bytes()));
             batches.push(self.write_batch(batch).boxed());
         }
         let at_once = (PAIRS_AT_ONCE * batches.len() / puts.len().max(1)).clamp(1, IN_FLIGHT_MAX);
         run_all(batches, at_once).await;
+    }
+
+    /// In the order of the file, which spreads the requests over the shards.
+    async fn write_singles(&self, puts: &[Put<'_>]) {
+        let mut puts = self.wanted(puts);
+        puts.sort_unstable_by_key(|put| put.line());
+        for puts in puts.chunks(IN_FLIGHT_MAX) {
+            self.write_each(puts, IN_FLIGHT_MAX).await;
+        }
     }
 
     /// Whether a line is still to be sent.
@@ -189,8 +227,8 @@ impl<'w> Writer<'w> {
 
     async fn write_batch(&self, batch: &[Put<'_>]) {
         let puts = self.wanted(batch);
-        let actions = Vec::from_iter(puts.iter().map(|put| put.action(self.client)));
-        match write_batch(self.client, actions).await {
+        let actions = Vec::from_iter(puts.iter().map(|put| put.action(&self.client)));
+        match write_batch(&self.client, actions).await {
             Ok(Batched::Written) => self.confirm(&puts),
             Ok(Batched::Declined) => self.write_each(&puts, PUTS_AT_ONCE).await,
             Err(error) => self.fail_puts(&puts, error),
@@ -204,7 +242,7 @@ impl<'w> Writer<'w> {
 
     async fn write_single(&self, put: Put<'_>) {
         if self.wants(put.line()) {
-            let (key, value, expiry) = put.parts(self.client);
+            let (key, value, expiry) = put.parts(&self.client);
             match self.client.put_with_ttl(key, value, expiry).await {
                 Ok(_) => self.confirm(&[put]),
                 Err(error) => self.fail_puts(&[put], error),
@@ -237,10 +275,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_import_waits_for_memory_as_long_as_it_gets_further() {
+    fn a_large_import_waits_out_the_default_retention_after_each_progress() {
         let mut patience = Patience::default();
-        let waited = [0, 7].map(|confirmed| (0..5).all(|_| patience.lasts(confirmed)));
-        assert_eq!(waited, [true, true]);
-        assert!(patience.lasts(7) && !patience.lasts(7));
+        // Passes of 8.75 s, for six minutes.
+        for confirmed in [0, 7] {
+            assert!((0..42).all(|_| patience.next_pace(Pace::Yielding, confirmed) == Some(Pace::Yielding)));
+        }
+        let mut later = (0..IDLE_PASSES_MAX).map(|_| patience.next_pace(Pace::Yielding, 7));
+        assert_eq!(
+            later.find(|it| *it != Some(Pace::Yielding)),
+            Some(Some(Pace::Singles))
+        );
+    }
+
+    #[test]
+    fn a_small_import_fails_only_where_ordinary_puts_do() {
+        let mut patience = Patience::default();
+        assert_eq!(patience.next_pace(Pace::Batches, 0), Some(Pace::Singles));
+        assert_eq!(patience.next_pace(Pace::Singles, 0), None);
+        assert_eq!(
+            [Pace::Batches, Pace::Singles].map(Pace::user),
+            [Client::IMPORT_USER; 2]
+        );
     }
 }
