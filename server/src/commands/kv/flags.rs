@@ -16,7 +16,8 @@ use crate::output::default_limit;
 /// Flags shared by the key verbs, and the verb.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct KvArgs {
-    /// User id to count the access under. With TLS, also the user to log in as, unless --login names one
+    /// User id to count the access under, except in an import. With TLS, also the user to log in as, unless
+    /// --login names one
     #[arg(
         long,
         global = true,
