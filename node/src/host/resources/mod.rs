@@ -7,6 +7,7 @@ pub(super) mod memory_guard;
 pub(super) mod shard_account;
 pub(super) mod space;
 pub(super) mod stored;
+mod tombstones;
 mod work;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ pub(super) struct State {
     disk_claims: std::sync::Mutex<disk_claims::DiskClaims>,
     memory: Space,
     stored: stored::Stored,
+    tombstones: std::sync::Mutex<tombstones::Allowance>,
     /// Memory that the key indexes have freed and the allocator may still hold.
     reusable_bytes: std::sync::atomic::AtomicU64,
     connections: ConnectionLimit,
@@ -53,6 +55,7 @@ impl State {
             disk_claims: Default::default(),
             memory: Default::default(),
             stored: Default::default(),
+            tombstones: Default::default(),
             reusable_bytes: Default::default(),
             connections: Default::default(),
         }

@@ -6,7 +6,8 @@
 //! | A put, add, append or swap, in either branch of a transaction | Yes |
 //! | A lease; the keys or request ids that a move brings | Yes |
 //! | A deletion, a compaction, a session, the renewal or end of a lease, a step without writes | No |
-//! | An entity's tombstone, which expires | No |
+//! | The tombstone of an entity that exists | No |
+//! | That of an absent entity, which is a new key until it expires | Beyond a full host's allowance |
 //! | A locator that replaces that of an existing entity: a pin, or the directory's part of a move | No |
 //!
 //! Overwriting a key adds data, since its old version is retained. What must hold: bookkeeping stores no
@@ -35,7 +36,8 @@ pub(super) fn recognize(host: &Host, local: &LocalShard, part: &mut Part) {
         request.is_bookkeeping.is_none() && request.mutation().is_some_and(|it| it.entity.is_some())
     };
     for request in part.requests.iter_mut().filter(|request| is_open(request)) {
-        request.is_bookkeeping = from_memory(|| is_bookkeeping(host, local, request));
+        let added = from_memory(|| tombstones_added(host, local, request));
+        request.is_bookkeeping = added.map(|added| is_bookkeeping(host, local, added));
     }
     if part.requests.iter().any(is_open)
         && host.is_full(local)
@@ -49,7 +51,8 @@ async fn recognize_from_file(host: Host, local: LocalShard, mut part: Part) {
     let (owner, mut requests) = (host.clone(), std::mem::take(&mut part.requests));
     let reading = host.blocking(move || {
         for request in &mut requests {
-            request.is_bookkeeping = Some(is_bookkeeping(&owner, &local, request));
+            let added = tombstones_added(&owner, &local, request);
+            request.is_bookkeeping = Some(is_bookkeeping(&owner, &local, added));
         }
         requests
     });
@@ -57,13 +60,17 @@ async fn recognize_from_file(host: Host, local: LocalShard, mut part: Part) {
     admission::submit(&host, part);
 }
 
-fn is_bookkeeping(host: &Host, local: &LocalShard, request: &Decoded) -> bool {
+/// Takes the answer of [`tombstones_added`]. While there is room, new keys are charged like any write.
+fn is_bookkeeping(host: &Host, local: &LocalShard, added: Option<usize>) -> bool {
+    added.is_some_and(|count| count == 0 || host.is_full(local) && host.admit_tombstones(count))
+}
+
+/// How many tombstones of absent entities a request writes; `None` if it stores more than bookkeeping.
+fn tombstones_added(host: &Host, local: &LocalShard, request: &Decoded) -> Option<usize> {
     let stored = |key: &[u8]| Some(local.store.get(key).ok()??.value);
     // Only transactions over shards write the directory.
-    request.step().is_some()
-        && request
-            .mutation()
-            .is_some_and(|mutation| only_updates_directory(mutation, &host.map().collections, &stored))
+    let mutation = request.mutation().filter(|_| request.step().is_some())?;
+    directory_growth(mutation, &host.map().collections, &stored)
 }
 
 fn stores(mutation: &Mutation) -> bool {
@@ -89,20 +96,25 @@ fn brings_entity(mutation: &Mutation) -> bool {
     mark.is_some_and(|it| it.staged.is_some() || !it.request_ids.is_empty())
 }
 
-/// Whether each put is a tombstone, or replaces the locator of an entity that exists. `stored` reads a key's
-/// value.
-fn only_updates_directory(
+/// The number of tombstones of absent entities, if each other put replaces the locator of an entity that
+/// exists. `stored` reads a key's value.
+fn directory_growth(
     mutation: &Mutation,
     collections: &[CollectionRoute],
     stored: &dyn Fn(&[u8]) -> Option<Bytes>,
-) -> bool {
-    let is_update = |put: &Put| match listing(put, collections) {
-        Some(Listing::Tombstone) => true,
-        Some(Listing::Live) => stored(&put.key).and_then(Listing::of) == Some(Listing::Live),
-        None => false,
+) -> Option<usize> {
+    if brings_entity(mutation) {
+        return None;
+    }
+    let growth = |put: &Put| -> Option<usize> {
+        let written = listing(put, collections)?;
+        match stored(&put.key).and_then(Listing::of) {
+            Some(Listing::Live) => Some(0),
+            _ => (written == Listing::Tombstone).then_some(1),
+        }
     };
-    let mut puts = mutation.operation.iter().flat_map(Operation::puts);
-    !brings_entity(mutation) && puts.all(is_update)
+    let puts = mutation.operation.iter().flat_map(Operation::puts);
+    puts.map(growth).sum()
 }
 
 /// What a put writes into a collection's directory, if it is exactly as the SDK makes it.
@@ -154,8 +166,12 @@ mod tests {
         }))
     }
 
-    /// The entity `ann` exists, and `bob` has a tombstone.
     fn is_update(mutation: &Mutation) -> bool {
+        growth(mutation).is_some()
+    }
+
+    /// The entity `ann` exists, and `bob` has a tombstone.
+    fn growth(mutation: &Mutation) -> Option<usize> {
         let collections = [CollectionRoute {
             name: "u".to_owned(),
             ..CollectionRoute::default()
@@ -165,7 +181,7 @@ mod tests {
             b"u/where/bob" => Some(Bytes::from("001 deleted")),
             _ => None,
         };
-        only_updates_directory(mutation, &collections, &stored)
+        directory_growth(mutation, &collections, &stored)
     }
 
     #[test]
@@ -199,6 +215,13 @@ mod tests {
             let alone = transaction(vec![put(key, value, ttl_ms)], Vec::new());
             assert_eq!(is_update(&alone), is_bookkeeping, "{key:?} {value:?} {ttl_ms}");
         }
+    }
+
+    #[test]
+    fn only_the_tombstones_of_absent_entities_are_counted() {
+        let tombstones =
+            ["u/where/ann", "u/where/bob", "u/where/new"].map(|key| put(key, "001 deleted", TOMBSTONE_MS));
+        assert_eq!(growth(&transaction(tombstones.into(), Vec::new())), Some(2));
     }
 
     #[test]
