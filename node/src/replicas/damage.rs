@@ -29,7 +29,9 @@ pub(crate) struct Damaged {
     /// Names the file and the cause.
     pub(crate) detail: String,
     pub(crate) since_ms: u64,
-    until: Until,
+    pub(super) until: Until,
+    /// The uptime until which a forced recovery waits for it, once one has asked for it.
+    pub(super) awaited_until: Option<Duration>,
 }
 
 /// How long a replica stays set aside.
@@ -240,6 +242,7 @@ impl Replicas {
                 detail,
                 since_ms,
                 until,
+                awaited_until: None,
             },
         );
     }

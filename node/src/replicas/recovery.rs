@@ -33,6 +33,8 @@ pub(crate) enum RecoverError {
     FencedLater(ReplicaId, u64),
     #[error("replica {0} is not fenced for recovery {1}")]
     NotFenced(ReplicaId, u64),
+    #[error("replica {0} has failed a read, and may yet be reopened")]
+    Awaited(ReplicaId),
     #[error("replica {0} of the shard is open here")]
     InTheWay(ReplicaId),
     #[error(transparent)]
@@ -88,7 +90,7 @@ impl Replicas {
     }
 
     /// Takes a replica out of its group for good. Where there is nothing of it, a tombstone sees to it that nothing
-    /// comes.
+    /// comes. One that has failed a read may be the best survivor, so the order is refused for a while.
     pub(crate) async fn fence_replica(
         &self,
         shard: ShardId,
@@ -108,6 +110,10 @@ impl Replicas {
             }
             Some(by) if by.migration == migration => return Ok(()),
             _ => {}
+        }
+        self.stop_if_read_failed(shard).await;
+        if self.keeps_recovery_waiting(replica) {
+            return Err(RecoverError::Awaited(replica));
         }
         if self.is_set_aside(replica) || !self.host.folder().replicas()?.contains(&(shard, replica)) {
             self.write_tombstone(replica)?;

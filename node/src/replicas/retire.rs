@@ -93,9 +93,9 @@ impl Replicas {
         .collect()
     }
 
-    async fn retire(&self, replica: ReplicaId, fence: FencedBy) -> Result<(), RecoverError> {
+    pub(super) async fn retire(&self, replica: ReplicaId, fence: FencedBy) -> Result<(), RecoverError> {
         let (shard, is_running) = (ShardId(fence.shard), self.host.raft().is_some());
-        if shard.is_placement() || self.is_set_aside(replica) {
+        if shard.is_placement() || (self.is_set_aside(replica) && !self.may_return(replica)) {
             self.write_tombstone(replica)?;
             if is_running {
                 self.delete_replica(shard, replica).await?;
@@ -105,6 +105,8 @@ impl Replicas {
                 self.stop_replica(shard, replica).await?;
             }
             self.write_fence(replica, fence)?;
+            // If it has failed a read, it must not be reopened.
+            sync::lock(&self.shared.damaged).remove(&replica);
         }
         Ok(())
     }

@@ -23,6 +23,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 /// After this time without a failure, a replica's pauses start again from the shortest.
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
+/// How long a forced recovery waits for a replica. It spans several of the longest pauses.
+const RECOVERY_WAIT: Duration = Duration::from_secs(60);
 
 /// Exponential backoff for each replica: the uptime of its last failure, and the pause after it.
 #[derive(Default)]
@@ -43,6 +45,11 @@ impl Replicas {
     /// stops even where the shard has no quorum without it.
     pub(super) async fn stop_if_unreadable(&self, shard: ShardId) {
         let _changing = self.shared.changing.lock().await;
+        self.stop_if_read_failed(shard).await;
+    }
+
+    /// The same, for a caller that holds `changing`.
+    pub(super) async fn stop_if_read_failed(&self, shard: ShardId) {
         if let Some(local) = self.host.shard(shard)
             && let Some(failure) = local.disk.failure()
         {
@@ -83,6 +90,14 @@ impl Replicas {
 
     pub(super) fn may_return(&self, replica: ReplicaId) -> bool {
         self.set_aside_until(replica) == Some(Until::Readable) && !self.has_tombstone(replica)
+    }
+
+    /// Whether a forced recovery must wait for the replica to be reopened. The first call begins the wait.
+    pub(super) fn keeps_recovery_waiting(&self, replica: ReplicaId) -> bool {
+        let now = self.host.uptime();
+        let mut damaged = sync::lock(&self.shared.damaged);
+        let awaited = damaged.get_mut(&replica).filter(|it| it.until == Until::Readable);
+        awaited.is_some_and(|it| now < *it.awaited_until.get_or_insert(now + RECOVERY_WAIT))
     }
 
     /// `source` is a shard that the replica must absorb. Without it, it would be stuck, and hold up the
@@ -163,9 +178,9 @@ mod tests {
     use storage::sim_disk::SimDisk;
 
     use super::*;
-    use crate::host::Host;
-    use crate::replicas::Beginning;
+    use crate::host::{FencedBy, Host};
     use crate::replicas::merges::tests::{UPPER, absorption, freeze, split};
+    use crate::replicas::{Beginning, RecoverError};
     use crate::serve::testing::{PATIENCE, Served, eventually, on_a_runtime};
 
     const REPLICAS: &str = "/host/replicas/";
@@ -278,6 +293,63 @@ mod tests {
         tokio::spawn(async move { drop(group.propose(entry).await) });
         eventually(|| lower.disk.failure().is_some()).await;
         assert_heals(served, &disk, lower.group.id()).await;
+    }
+
+    /// A host whose only replica has just failed a read, and stays unreadable.
+    async fn with_failed_read(disk: &Arc<SimDisk>) -> (Served, ShardId, ReplicaId) {
+        let (served, local) = with_rows(disk).await;
+        disk.fail_reads(REPLICAS, u64::MAX);
+        assert!(!has_rows(&served.host, local.group.id()));
+        (served, local.group.id(), local.group.replica())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_forced_recovery_waits_for_a_survivor_that_can_be_read_again() {
+        let disk = Arc::new(SimDisk::new(1));
+        let (served, shard, replica) = with_failed_read(&disk).await;
+        let replicas = &served.node.replicas;
+        let refused = replicas.fence_replica(shard, replica, 1).await;
+        assert_matches!(refused, Err(RecoverError::Awaited(_)));
+        disk.mend();
+        eventually(|| !replicas.has_damaged_replica() && has_rows(&served.host, shard)).await;
+        replicas.fence_replica(shard, replica, 1).await.unwrap();
+        assert!(replicas.fenced_by(replica).is_some());
+        served.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_forced_recovery_gives_up_a_replica_that_stays_unreadable() {
+        let disk = Arc::new(SimDisk::new(1));
+        let (served, shard, replica) = with_failed_read(&disk).await;
+        let replicas = &served.node.replicas;
+        replicas.fence_replica(shard, replica, 1).await.unwrap_err();
+        for damaged in sync::lock(&replicas.shared.damaged).values_mut() {
+            damaged.awaited_until = damaged.awaited_until.map(|until| until - RECOVERY_WAIT);
+        }
+        replicas.fence_replica(shard, replica, 1).await.unwrap();
+        assert!(replicas.has_tombstone(replica));
+        served.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_superseded_replica_that_cannot_be_read_is_kept_and_not_reopened() {
+        let disk = Arc::new(SimDisk::new(1));
+        let (served, shard, replica) = with_failed_read(&disk).await;
+        let replicas = &served.node.replicas;
+        replicas.stop_if_unreadable(shard).await;
+        let changing = replicas.lock_changes().await;
+        replicas.retire(replica, FencedBy::roster(shard)).await.unwrap();
+        assert!(replicas.fenced_by(replica).is_some() && !replicas.may_return(replica));
+        assert!(
+            served
+                .host
+                .folder()
+                .replicas()
+                .unwrap()
+                .contains(&(shard, replica))
+        );
+        drop(changing);
+        served.stop().await;
     }
 
     #[test]
