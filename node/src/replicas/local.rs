@@ -362,7 +362,17 @@ impl Replicas {
         let feed = Feed::new(store.revision());
         self.host.neighbours().come(shard, &store, &disk);
         let machine = Arc::new(self.machine(&store, feed.clone()));
-        let group = self.start_group(shard, replica, machine).await?;
+        let group = match self.start_group(shard, replica, machine).await {
+            Ok(group) => group,
+            Err(error) => {
+                let failure = disk.failure().filter(|it| !it.is_truncated).cloned();
+                // Its tasks may still hold the store when the file is opened again.
+                self.host.blocking(move || disk.revoke()).await;
+                let Some(failure) = failure else { return Err(error) };
+                self.host.neighbours().go(shard);
+                return Err(ReplicaError::Unreadable(failure));
+            }
+        };
         let local = LocalShard::new(group, store.clone(), disk, feed);
         self.host.locked_shards_mut().insert(shard, local);
         // Its file may hold unfinished transactions.

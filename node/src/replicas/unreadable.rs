@@ -10,12 +10,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use placement::{ReplicaId, ShardId};
+use raft::OpenGroupError;
 use storage::shard::OpenShardError;
 
 use super::damage::Until;
 use super::local::OpenFile;
 use super::{ReplicaError, Replicas};
-use crate::host::LocalShard;
+use crate::host::{FolderError, LocalShard};
+use crate::machine::OpenPlacementError;
 use crate::sync;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -37,6 +39,20 @@ impl Pauses {
         let pause = last.map_or(PAUSE_MIN, |(_, pause)| PAUSE_MAX.min(*pause * 2));
         self.0.insert(replica, (now, pause));
         pause
+    }
+}
+
+impl ReplicaError {
+    /// Whether another attempt to reopen the replica may succeed.
+    fn may_pass(&self) -> bool {
+        matches!(
+            self,
+            Self::Unreadable(_)
+                | Self::Open(OpenShardError::Io(_))
+                | Self::Placement(OpenPlacementError::Io { .. })
+                | Self::Folder(FolderError::Io { .. })
+                | Self::Group(OpenGroupError::Storage { .. })
+        )
     }
 }
 
@@ -128,7 +144,7 @@ impl Replicas {
                     sync::lock(&self.shared.damaged).remove(&replica);
                     return tracing::warn!(%shard, %replica, "reopened a replica after a failed read");
                 }
-                Err(error @ (ReplicaError::Unreadable(_) | ReplicaError::Open(OpenShardError::Io(_)))) => {
+                Err(error) if error.may_pass() => {
                     tracing::warn!(%shard, %replica, %error, "cannot reopen a replica yet");
                 }
                 Err(error) => {
@@ -350,6 +366,22 @@ mod tests {
         );
         drop(changing);
         served.stop().await;
+    }
+
+    #[test]
+    fn reopening_goes_on_after_a_failed_listing_or_start_and_ends_at_damage() {
+        let listing = ReplicaError::Folder(FolderError::Io {
+            path: REPLICAS.into(),
+            source: std::io::ErrorKind::TimedOut.into(),
+        });
+        let start = ReplicaError::Group(OpenGroupError::Storage {
+            group: 1,
+            replica: 1,
+            reason: String::new(),
+        });
+        assert!(listing.may_pass() && start.may_pass());
+        assert!(!ReplicaError::Open(OpenShardError::Corrupt(String::new())).may_pass());
+        assert!(!ReplicaError::Superseded(ReplicaId(1)).may_pass());
     }
 
     #[test]
