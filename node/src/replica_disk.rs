@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
+use rustix::io::Errno;
 use storage::disk::{BlockFile, Disk, OpenMode};
 
 /// A cheap handle.
@@ -89,19 +90,36 @@ impl Access {
             let is_truncated = error.kind() == ErrorKind::UnexpectedEof;
             // Seeded bug B193: a failed read is not recorded.
             if (is_truncated || is_device_error(error)) && !storage::seeded_bug::is_on("B193") {
-                self.failure.get_or_init(|| ReadFailure {
-                    cause: error.to_string(),
-                    is_truncated,
-                });
+                self.record(error, is_truncated);
             }
         })
+    }
+
+    /// For `open` and `stat`, whose other errors, such as a lack of descriptors, say nothing of the file.
+    fn look_up<T>(&self, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.run(operation).inspect_err(|error| {
+            if Errno::from_io_error(error) == Some(Errno::IO) {
+                self.record(error, false);
+            }
+        })
+    }
+
+    fn record(&self, error: &io::Error, is_truncated: bool) {
+        self.failure.get_or_init(|| ReadFailure {
+            cause: error.to_string(),
+            is_truncated,
+        });
     }
 }
 
 impl Disk for ReplicaDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn BlockFile>> {
+        let file = match mode {
+            OpenMode::Existing => self.access.look_up(|| self.disk.open(path, mode))?,
+            _ => self.access.run(|| self.disk.open(path, mode))?,
+        };
         Ok(Box::new(ReplicaFile {
-            file: self.access.run(|| self.disk.open(path, mode))?,
+            file,
             access: self.access.clone(),
         }))
     }
@@ -127,7 +145,7 @@ impl Disk for ReplicaDisk {
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.access.run(|| self.disk.exists(path))
+        self.access.look_up(|| self.disk.exists(path))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {

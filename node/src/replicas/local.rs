@@ -267,13 +267,14 @@ impl Replicas {
 
     pub(crate) async fn open_placement(&self, replica: ReplicaId) -> Result<(), ReplicaError> {
         let path = self.host.replica_file(ShardId::PLACEMENT, replica);
-        let disk = self.host.disk();
-        let is_new = !disk.exists(&path).map_err(|source| FolderError::Io {
-            path: path.clone(),
-            source,
-        })?;
-        let opening = self.open_with(move |disk| Ok(PlacementMachine::open(disk, &path)?));
-        let (machine, _) = opening.await?;
+        let opening = self.open_with(move |disk| {
+            let is_new = !disk.exists(&path).map_err(|source| FolderError::Io {
+                path: path.clone(),
+                source,
+            })?;
+            Ok((PlacementMachine::open(disk, &path)?, is_new))
+        });
+        let ((machine, is_new), _) = opening.await?;
         let group = self
             .start_group(ShardId::PLACEMENT, replica, Arc::new(machine.clone()))
             .await?;

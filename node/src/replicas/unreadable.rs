@@ -252,6 +252,16 @@ mod tests {
 
     #[test]
     fn a_host_starts_without_a_replica_that_it_cannot_read() {
+        assert_starts_despite(|disk, files| disk.fail_reads(files, u64::MAX));
+    }
+
+    #[test]
+    fn a_host_starts_without_a_replica_that_it_cannot_open() {
+        assert_starts_despite(SimDisk::fail_lookups);
+    }
+
+    /// `fault` gets the beginning of the paths of shards' files.
+    fn assert_starts_despite(fault: fn(&SimDisk, &str)) {
         let disk = Arc::new(SimDisk::new(1));
         let shard = on_a_runtime(async {
             let (served, local) = with_rows(&disk).await;
@@ -259,7 +269,7 @@ mod tests {
             local.group.id()
         });
         disk.crash();
-        disk.fail_reads(&format!("{REPLICAS}s"), u64::MAX);
+        fault(&disk, &format!("{REPLICAS}s"));
         on_a_runtime(async {
             let served = Served::start(&disk, |_, _| {}).await;
             eventually(|| served.host.is_member()).await;

@@ -118,6 +118,11 @@ impl SimDisk {
         self.lock().failing_reads = (prefix.to_owned(), count);
     }
 
+    /// Makes `open` and `stat` fail with EIO for paths that begin with `prefix`. It outlasts a crash.
+    pub fn fail_lookups(&self, prefix: &str) {
+        self.lock().failing_lookups = Some(prefix.to_owned());
+    }
+
     /// Lifts every fault that is armed or in force; what was written stays as it is.
     pub fn mend(&self) {
         let mut state = self.lock();
@@ -125,6 +130,7 @@ impl SimDisk {
         state.bytes_left = None;
         state.syncs_until_error = None;
         state.failing_reads = Default::default();
+        state.failing_lookups = None;
         state.sync_mode = SyncMode::Honest;
     }
 
@@ -181,6 +187,7 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn BlockFile>> {
         let mut state = self.lock();
         state.check_power()?;
+        state.check_lookup(path)?;
         let file = match (state.files.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (None, OpenMode::Existing) => return Err(io::ErrorKind::NotFound.into()),
@@ -250,6 +257,7 @@ impl Disk for SimDisk {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = self.lock();
         state.check_power()?;
+        state.check_lookup(path)?;
         Ok(state.files.contains_key(path) || state.dirs.contains(path))
     }
 
@@ -278,6 +286,7 @@ impl Disk for SimDisk {
     fn taken_bytes(&self, path: &Path) -> io::Result<u64> {
         let mut state = self.lock();
         state.check_power()?;
+        state.check_lookup(path)?;
         state.with_image(path, |image| Ok(image.current.len() as u64))
     }
 

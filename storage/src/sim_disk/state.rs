@@ -25,6 +25,8 @@ pub(super) struct SimState {
     pub(super) syncs_until_error: Option<u64>,
     /// The beginning of the paths whose reads fail, and how many more do.
     pub(super) failing_reads: (String, u64),
+    /// The beginning of the paths that can be neither opened nor examined.
+    pub(super) failing_lookups: Option<String>,
     pub(super) sync_mode: SyncMode,
     pub(super) stats: SimDiskStats,
 }
@@ -44,6 +46,7 @@ impl SimState {
             bytes_left: None,
             syncs_until_error: None,
             failing_reads: Default::default(),
+            failing_lookups: None,
             sync_mode: SyncMode::Honest,
             stats: SimDiskStats::default(),
         }
@@ -131,6 +134,16 @@ impl SimState {
         *left -= 1;
         self.stats.reads_failed += 1;
         Err(rustix::io::Errno::IO.into())
+    }
+
+    /// Err is the EIO armed for `open` and `stat` of this path.
+    pub(super) fn check_lookup(&self, path: &Path) -> io::Result<()> {
+        match &self.failing_lookups {
+            Some(prefix) if path.to_string_lossy().starts_with(prefix.as_str()) => {
+                Err(rustix::io::Errno::IO.into())
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn sync(&mut self, file: u64) -> io::Result<()> {
