@@ -179,7 +179,7 @@ impl Weather {
         recorder: &Recorder,
     ) {
         self.check_refusals(world, checks);
-        self.check_read_errors(world, checks);
+        self.check_read_errors(now, world, checks);
         for fault in self.expire(now) {
             self.undo(fault, world, checks, recorder);
         }
@@ -457,7 +457,7 @@ impl Weather {
             .is_some_and(|errors| self.is_down(errors.host))
     }
 
-    fn check_read_errors(&mut self, world: &World<'_>, checks: &mut Invariants) {
+    fn check_read_errors(&mut self, now: Duration, world: &World<'_>, checks: &mut Invariants) {
         let is_down = self.is_unreadable_host_down();
         let Some(errors) = &mut self.read_errors else {
             return;
@@ -465,6 +465,9 @@ impl Weather {
         checks
             .broken
             .extend(errors.observe(&world.hosts[errors.host], is_down));
+        if self.scripted.is_some() && self.classes.iter().all(|it| *it == FaultClass::ReadError) {
+            checks.broken.extend(errors.observe_outage(now, world));
+        }
         if errors.has_struck() {
             *self
                 .tally
@@ -601,7 +604,7 @@ impl Weather {
             world.crash(host);
             own.swap_into(&world.hosts[host].disk);
         }
-        if let Some(errors) = self.read_errors.as_ref().filter(|_| fault.unreadable.is_some()) {
+        if let Some(errors) = self.read_errors.as_mut().filter(|_| fault.unreadable.is_some()) {
             errors.end(fault.until - fault.since, world);
         }
         if let Some(host) = fault.stalled {
