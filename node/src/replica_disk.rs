@@ -44,6 +44,10 @@ pub(crate) fn is_device_error(error: &io::Error) -> bool {
     !matches!(error.kind(), NotFound | Other | PermissionDenied | UnexpectedEof)
 }
 
+pub(crate) fn is_eio(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
+}
+
 impl ReplicaDisk {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
         Self {
@@ -98,7 +102,7 @@ impl Access {
     /// For `open` and `stat`, whose other errors, such as a lack of descriptors, say nothing of the file.
     fn look_up<T>(&self, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         self.run(operation).inspect_err(|error| {
-            if Errno::from_io_error(error) == Some(Errno::IO) {
+            if is_eio(error) {
                 self.record(error, false);
             }
         })

@@ -89,7 +89,7 @@ impl ReadErrors {
         self.struck_at.take_if(|before| *before < seen).is_some()
     }
 
-    /// Returns a violation if a lasting fault has led to no failover in time. Sound only without other faults.
+    /// Returns a violation if a lasting fault has no failover in time. Other faults could prevent one.
     pub(super) fn observe_outage(&mut self, now: Duration, world: &World<'_>) -> Option<String> {
         let mut outage = self.outage.take()?;
         let lacking = self.lack_of_failover(world)?;

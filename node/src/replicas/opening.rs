@@ -9,7 +9,8 @@ use placement::{Era, ReplicaId, Roster, ShardId};
 use storage::log::LogGroup;
 
 use super::{ReplicaError, Replicas};
-use crate::host::Orders;
+use crate::host::{FolderError, Orders};
+use crate::replica_disk::is_eio;
 use crate::sync;
 
 /// Independent of the number of cores, so that a simulation runs alike on every machine.
@@ -45,7 +46,12 @@ impl Replicas {
         for (shard, replica) in replicas {
             if tombstones.contains(&replica.0) {
                 // A crash came between the tombstone and the deletion.
-                self.delete_replica(shard, replica).await?;
+                match self.delete_replica(shard, replica).await {
+                    Err(ReplicaError::Folder(FolderError::Io { path, source })) if is_eio(&source) => {
+                        tracing::warn!(file = %path.display(), %source, "a destroyed replica's file stays");
+                    }
+                    deleted => deleted?,
+                }
             } else if fenced.contains_key(&replica.0) {
                 // It never votes again; its data waits for a recovery.
             } else if shard.is_placement() && Some(Era::of(replica)) < era {

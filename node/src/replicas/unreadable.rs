@@ -395,6 +395,28 @@ mod tests {
     }
 
     #[test]
+    fn a_host_starts_although_it_cannot_look_up_the_file_of_a_destroyed_replica() {
+        let disk = Arc::new(SimDisk::new(1));
+        on_a_runtime(async {
+            let (served, local) = with_rows(&disk).await;
+            // As if it crashed before the deletion.
+            served
+                .node
+                .replicas
+                .write_tombstone(local.group.replica())
+                .unwrap();
+            served.stop().await;
+        });
+        disk.crash();
+        disk.fail_lookups(&format!("{REPLICAS}s"));
+        on_a_runtime(async {
+            let served = Served::start(&disk, |_, _| {}).await;
+            eventually(|| served.host.is_member()).await;
+            served.stop().await;
+        });
+    }
+
+    #[test]
     fn pauses_double_until_a_replica_has_been_quiet() {
         let mut pauses = Pauses::default();
         let pause_s = |now_s| {
