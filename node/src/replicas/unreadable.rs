@@ -260,7 +260,7 @@ mod tests {
         assert_starts_despite(SimDisk::fail_lookups);
     }
 
-    /// `fault` gets the beginning of the paths of shards' files.
+    /// `fault` gets the beginning of the paths of the shard's files.
     fn assert_starts_despite(fault: fn(&SimDisk, &str)) {
         let disk = Arc::new(SimDisk::new(1));
         let shard = on_a_runtime(async {
@@ -269,7 +269,7 @@ mod tests {
             local.group.id()
         });
         disk.crash();
-        fault(&disk, &format!("{REPLICAS}s"));
+        fault(&disk, &format!("{REPLICAS}s{}-", shard.0));
         on_a_runtime(async {
             let served = Served::start(&disk, |_, _| {}).await;
             eventually(|| served.host.is_member()).await;
@@ -397,7 +397,7 @@ mod tests {
     #[test]
     fn a_host_starts_although_it_cannot_look_up_the_file_of_a_destroyed_replica() {
         let disk = Arc::new(SimDisk::new(1));
-        on_a_runtime(async {
+        let shard = on_a_runtime(async {
             let (served, local) = with_rows(&disk).await;
             // As if it crashed before the deletion.
             served
@@ -406,9 +406,10 @@ mod tests {
                 .write_tombstone(local.group.replica())
                 .unwrap();
             served.stop().await;
+            local.group.id()
         });
         disk.crash();
-        disk.fail_lookups(&format!("{REPLICAS}s"));
+        disk.fail_lookups(&format!("{REPLICAS}s{}-", shard.0));
         on_a_runtime(async {
             let served = Served::start(&disk, |_, _| {}).await;
             eventually(|| served.host.is_member()).await;
