@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, WatchError};
-use godwit_budget::{Account, Reservation, Slot, Stage, Window};
+use godwit_budget::{Account, Exhausted, Reservation, Slot, Stage, Window};
 use godwit_http::grpc::Messages;
 use prost::Message;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error::CallError;
 use crate::outbox::Outbox;
@@ -22,6 +22,8 @@ use crate::watch_meter::WatchMeter;
 
 /// How long room is kept for changes that do not come, as when they wait for a lost shard.
 const PREPAID_TIME_MAX: Duration = Duration::from_secs(10);
+/// Others may hold the pool `reorder` for a whole outage, and a watch that waits for it tells nothing.
+const REORDER_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// One kind of watch, and its position.
 pub(crate) trait Source: Send + 'static {
@@ -177,7 +179,10 @@ impl Relay {
         let reordered_bytes = self.reordered.wanted_bytes();
         let reordered = match reordered_bytes {
             0 => None,
-            bytes => Some(self.window.account().wait_for(Stage::Reorder, bytes).await),
+            bytes => {
+                let granted = self.window.account().wait_for(Stage::Reorder, bytes);
+                Some(timeout(REORDER_WAIT_MAX, granted).await.or(Err(Exhausted))?)
+            }
         };
         let bytes = source.opening_bytes().await?.unwrap_or(batch_bytes);
         let bytes = bytes.max(self.received.wanted_bytes());
@@ -212,7 +217,6 @@ mod tests {
     use client::Meter;
     use futures_util::StreamExt;
     use godwit_budget::Budget;
-    use tokio::time::timeout;
 
     use super::*;
     use crate::proto::{Event, WatchResponse};
@@ -273,7 +277,11 @@ mod tests {
             let mut holders = Vec::from_iter((0..40).map(|_| start(&budget, stage, 20 * MIB, false)));
             tokio::time::sleep(Duration::from_secs(1)).await;
             let mut late = start(&budget, stage, 20 * MIB, true);
-            assert!(timeout(3 * PREPAID_TIME_MAX, late.next()).await.is_err());
+            let patience = match stage {
+                Stage::Reorder => PREPAID_TIME_MAX,
+                _ => 3 * PREPAID_TIME_MAX,
+            };
+            assert!(timeout(patience, late.next()).await.is_err());
             assert_eq!(budget.used_bytes(stage), 20 * MIB);
             holders.clear();
             let response = timeout(3 * PREPAID_TIME_MAX, late.next()).await;
@@ -292,6 +300,20 @@ mod tests {
             tokio::time::sleep(4 * PREPAID_TIME_MAX).await;
             assert_eq!(budget.used_bytes(stage), 20 * MIB, "{stage:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_that_gets_no_room_for_reordering_ends_and_may_be_resumed() {
+        let budget = Budget::new(256 * MIB, 0);
+        let _blocker = budget
+            .open("", None)
+            .try_reserve(Stage::Reorder, 20 * MIB)
+            .unwrap();
+        let mut responses = start(&budget, Stage::Reorder, MIB, true);
+        let ended = timeout(2 * REORDER_WAIT_MAX, responses.next()).await.unwrap();
+        let ended = ended.unwrap().unwrap_err();
+        assert_eq!(ended.code(), tonic::Code::Unavailable);
+        assert_eq!(ended.message(), Exhausted.to_string());
     }
 
     #[tokio::test(start_paused = true)]
