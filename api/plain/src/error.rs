@@ -25,6 +25,8 @@ pub(crate) enum CallError {
     /// The same, found before all were read.
     #[error("{0}: read fewer keys")]
     ResultsRefused(String),
+    #[error("the events of one revision take over {limit} bytes: watch fewer keys, or at a larger host")]
+    RevisionTooLarge { limit: usize },
     #[error("lease {id} has expired, or was not granted for the prefix {}", quoted(.prefix))]
     NoLease { id: u64, prefix: Bytes },
     #[error(
@@ -183,7 +185,7 @@ impl CallError {
             Self::NoLease { .. } | Self::Write(Write::NoLease { .. }) => {
                 (Code::NotFound, Reason::LeaseExpired)
             }
-            Self::ResultsTooLarge { .. } | Self::ResultsRefused(_) => {
+            Self::ResultsTooLarge { .. } | Self::ResultsRefused(_) | Self::RevisionTooLarge { .. } => {
                 (Code::ResourceExhausted, Reason::TooLarge)
             }
             Self::Write(Write::NoSpace { .. } | Write::NoMemory { .. }) => {

@@ -175,6 +175,10 @@ impl Relay {
             let message = "more events wait for other shards than this host has memory for".to_owned();
             return Err(WatchError::Compacted { message, oldest: 0 }.into());
         }
+        if self.received.is_exceeded() {
+            let limit = self.received.bytes_max();
+            return Err(CallError::RevisionTooLarge { limit });
+        }
         self.window.drained().await;
         let reordered_bytes = self.reordered.wanted_bytes();
         let reordered = match reordered_bytes {
@@ -314,6 +318,16 @@ mod tests {
         let ended = ended.unwrap().unwrap_err();
         assert_eq!(ended.code(), tonic::Code::Unavailable);
         assert_eq!(ended.message(), Exhausted.to_string());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_revision_that_the_host_cannot_hold_ends_a_watch_as_too_large() {
+        let budget = Budget::new(256 * MIB, 0);
+        let mut responses = start(&budget, Stage::Response, 100 * MIB, true);
+        assert!(matches!(responses.next().await, Some(Ok(_))));
+        let mut responses = start(&budget, Stage::Response, 129 * MIB, true);
+        let ended = responses.next().await.unwrap().unwrap_err();
+        assert_eq!(ended.code(), tonic::Code::ResourceExhausted);
     }
 
     #[tokio::test(start_paused = true)]

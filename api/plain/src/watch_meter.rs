@@ -37,11 +37,10 @@ impl WatchMeter {
     /// What a watch that is opened again should have. It is twice the peak, since a refusal cuts a long
     /// revision short.
     pub(crate) fn wanted_bytes(&self) -> usize {
-        let peak_bytes = self.state().peak_bytes;
-        (2 * peak_bytes).min(self.bytes_max().max(peak_bytes))
+        (2 * self.state().peak_bytes).min(self.bytes_max())
     }
 
-    /// Whether more was asked for than one reservation may have.
+    /// Whether more was asked for than [`Self::bytes_max`].
     pub(crate) fn is_exceeded(&self) -> bool {
         self.state().peak_bytes > self.bytes_max()
     }
@@ -60,8 +59,13 @@ impl WatchMeter {
         self.fit(&mut state);
     }
 
-    fn bytes_max(&self) -> usize {
-        self.account.budget().reservation_bytes_max()
+    /// A revision cannot be delivered in parts, so received events may take half of the host's memory.
+    pub(crate) fn bytes_max(&self) -> usize {
+        let bytes = self.account.budget().reservation_bytes_max();
+        match self.stage {
+            Stage::Response => 2 * bytes,
+            _ => bytes,
+        }
     }
 
     fn fit(&self, state: &mut State) {
@@ -127,6 +131,16 @@ mod tests {
         fn disconnect(&self) -> bool {
             true
         }
+    }
+
+    #[test]
+    fn a_revision_of_up_to_half_of_the_memory_is_received_in_one_attempt() {
+        let budget = Budget::new(256 * MIB, 0);
+        let meter = WatchMeter::new(&budget.open("", None), Stage::Response);
+        assert!((0..32).all(|_| meter.try_take(4 * MIB)));
+        assert!(!meter.is_exceeded());
+        assert!(!meter.try_take(4 * MIB));
+        assert!(meter.is_exceeded());
     }
 
     #[test]
