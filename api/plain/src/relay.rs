@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, WatchError};
-use godwit_budget::{Account, Exhausted, Reservation, Slot, Stage, Window};
+use godwit_budget::{Account, Exhausted, Reservation, SMALL_BYTES, Slot, Stage, Window};
 use godwit_http::grpc::Messages;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -22,6 +22,8 @@ use crate::watch_meter::WatchMeter;
 
 /// How long room is kept for changes that do not come, as when they wait for a lost shard.
 const PREPAID_TIME_MAX: Duration = Duration::from_secs(10);
+/// The same, from a progress note that comes while changes wait for other shards.
+const HELD_BACK_TIME_MAX: Duration = Duration::from_secs(1);
 /// Others may hold the pool `reorder` for a whole outage, and a watch that waits for it tells nothing.
 const REORDER_WAIT_MAX: Duration = Duration::from_secs(15);
 
@@ -57,6 +59,8 @@ pub(crate) enum Next<B> {
 
 pub(crate) struct Relay {
     window: Window,
+    /// For progress notes during a prepayment, which may fill `window`.
+    notes: Window,
     outbox: Outbox,
     received: Arc<WatchMeter>,
     reordered: Arc<WatchMeter>,
@@ -75,6 +79,7 @@ impl Relay {
         let (outbox, responses) = Outbox::new();
         let relay = Self {
             window: Window::new(account.clone(), Stage::Response, bytes_max),
+            notes: Window::new(account.clone(), Stage::Response, SMALL_BYTES as u64),
             outbox,
             received: WatchMeter::new(account, Stage::Response),
             reordered: WatchMeter::new(account, Stage::Reorder),
@@ -139,7 +144,7 @@ impl Relay {
                     drop(reordered);
                     (batch, room)
                 }
-                Next::Progress(batch, bytes) => match self.window.try_reserve(bytes) {
+                Next::Progress(batch, bytes) => match self.room_for_note(prepaid.as_mut(), bytes) {
                     Some(room) => (batch, room),
                     None => continue,
                 },
@@ -147,6 +152,17 @@ impl Relay {
             };
             source.send(batch, room, &self.outbox).await;
         }
+    }
+
+    /// Also shortens a prepayment whose changes are held back.
+    fn room_for_note(&self, prepaid: Option<&mut Prepaid>, bytes: usize) -> Option<Slot> {
+        let Some(prepaid) = prepaid else {
+            return self.window.try_reserve(bytes);
+        };
+        if self.reordered.is_in_use() && !self.received.is_in_use() {
+            prepaid.until = prepaid.until.min(Instant::now() + HELD_BACK_TIME_MAX);
+        }
+        self.notes.try_reserve(bytes)
     }
 
     /// Waits for `next`, and meanwhile gives up the prepaid room when its time is over.
@@ -264,6 +280,31 @@ mod tests {
         }
     }
 
+    /// Its watch has so many progress notes, and no changes.
+    struct Noting(usize);
+
+    impl Source for Noting {
+        type Watch = ();
+        type Batch = ();
+
+        fn open(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
+            ready(Ok(()))
+        }
+
+        async fn next(&mut self, (): &mut ()) -> Result<Next<()>, CallError> {
+            if self.0 == 0 {
+                pending::<()>().await;
+            }
+            self.0 -= 1;
+            Ok(Next::Progress((), 100))
+        }
+
+        fn send(&mut self, (): (), room: Slot, outbox: &Outbox) -> impl Future<Output = ()> + Send {
+            outbox.push(&WatchResponse::default(), Some(room));
+            ready(())
+        }
+    }
+
     fn start(budget: &Arc<Budget>, stage: Stage, bytes: usize, is_due: bool) -> Messages {
         let (relay, responses) = Relay::new(&budget.open("", None), MIB as u64);
         let meter = match stage {
@@ -328,6 +369,22 @@ mod tests {
         let mut responses = start(&budget, Stage::Response, 129 * MIB, true);
         let ended = responses.next().await.unwrap().unwrap_err();
         assert_eq!(ended.code(), tonic::Code::ResourceExhausted);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_prepayment_for_changes_that_are_held_back_lets_notes_pass_and_ends_early() {
+        let budget = Budget::new(256 * MIB, 0);
+        let (relay, mut responses) = Relay::new(&budget.open("", None), MIB as u64);
+        let room = relay.reserve(40 * MIB).await;
+        assert!(relay.reordered.try_take(MIB));
+        relay.spawn(Noting(2), (), Some(room));
+        for _ in 0..2 {
+            let note = timeout(HELD_BACK_TIME_MAX / 2, responses.next()).await;
+            assert!(matches!(note, Ok(Some(Ok(_)))), "{note:?}");
+        }
+        assert_eq!(budget.used_bytes(Stage::Response), 40 * MIB);
+        tokio::time::sleep(2 * HELD_BACK_TIME_MAX).await;
+        assert_eq!(budget.used_bytes(Stage::Response), 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -45,6 +45,10 @@ impl WatchMeter {
         self.state().peak_bytes > self.bytes_max()
     }
 
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.state().used_bytes > 0
+    }
+
     /// The caller holds a reservation of this size until it calls [`Self::settle`].
     pub(crate) fn prepay(&self, bytes: usize) {
         let mut state = self.state();
