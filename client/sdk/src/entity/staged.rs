@@ -89,6 +89,9 @@ impl StagedCopy {
         Box::pin(async move {
             let client = self.client.clone();
             let _permit = client.cluster.copies.0.acquire().await;
+            if client.is_of_restore() {
+                self.fence_source().await?;
+            }
             let (size, revision) = size_of(&client, &self.source).await?;
             if !is_movable(&size) {
                 return Err(too_large());
@@ -163,10 +166,21 @@ impl StagedCopy {
         self.source.stored_range(b"", b"")
     }
 
+    /// Deletes a key that does not exist. After any write of a restore, the shard is not served by a host
+    /// whose map lacks the fence, so a change of leader lets no writer in.
+    async fn fence_source(&self) -> Result<(), Failure> {
+        let deletion = Operation::Mutation(mutation::Op::Delete(Delete {
+            key: self.source.stored(&own_key(&self.prefix)),
+            return_previous: false,
+        }));
+        let deadline = Deadline::new(&self.client);
+        deadline.send(deletion).await.map(drop).map_err(unmoved)
+    }
+
     /// Appends the changes up to the source's present revision.
     async fn catch_up(&mut self) -> Result<(), Failure> {
         let (_, present) = size_of(&self.client, &self.source).await?;
-        // What a restore moves is closed to writers, and to watches too.
+        // What a restore moves is closed to writers since `fence_source`, and to watches too.
         let is_unchanged = present <= self.revision || self.client.is_of_restore();
         // Seeded bug B95: a staged move ignores the writes during its copy.
         if is_unchanged || seeded_bug::is_on("B95") {
@@ -260,7 +274,7 @@ pub(super) fn too_large() -> Failure {
     }
 }
 
-/// Whatever became of a chunk, the entity has not moved.
+/// Whatever became of a write before the commit, the entity has not moved.
 fn unmoved(failure: Failure) -> Failure {
     match failure.is_outcome_unknown() {
         true => Failure {
