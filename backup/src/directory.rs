@@ -114,12 +114,19 @@ impl Directories {
             if !is_replaced && Listings::open(chain, name)?.next().is_none() {
                 continue;
             }
+            let repaired = entities::repair(client, name, progress).await;
+            // What follows goes by the locators, and would leave a marker missing or surplus.
+            if repaired.failures > 0 {
+                return Err(RestoreError::Unrepaired {
+                    collection: name.clone(),
+                });
+            }
             let directory = Directory {
                 client,
                 chain,
                 name,
                 is_replaced,
-                keyless: entities::repair(client, name, progress).await,
+                keyless: repaired.keyless,
             };
             match directory.is_replaced {
                 true => crate::revisions::share_append_floor(client, name, progress).await?,

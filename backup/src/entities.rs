@@ -45,25 +45,28 @@ pub(crate) fn is_marker(key: &[u8]) -> bool {
 }
 
 /// Follows a restore into an empty cluster, whose backup may have only the marker or only the locator of an
-/// entity. The keys are restored even if that fails.
+/// entity. Returns how many checks and repairs have failed; the keys are restored anyway.
 pub(crate) async fn repair_all(
     client: &Client,
     chain: &Chain,
     progress: Progress<'_>,
-) -> Result<(), RestoreError> {
+) -> Result<u64, RestoreError> {
     client.refresh_map().await?;
+    let mut failed = 0;
     for name in client.collection_names() {
-        let keyless = repair(client, &name, progress).await;
+        let Repaired { keyless, failures } = repair(client, &name, progress).await;
+        failed += failures;
         // Their keys still exist in the region that was lost, or in an earlier point.
         if is_incomplete(chain, &name) {
             warn_of_keyless(&name, keyless.len(), progress);
             continue;
         }
         for id in keyless {
-            repair_one(&client.collection(&name)?, (&name, &id), Mismatch::Lost, progress).await;
+            let collection = client.collection(&name)?;
+            failed += u64::from(!repair_one(&collection, (&name, &id), Mismatch::Lost, progress).await);
         }
     }
-    Ok(())
+    Ok(failed)
 }
 
 /// The collections whose stored keys all begin with `prefix`.
@@ -73,10 +76,17 @@ pub(crate) fn collections_in(client: &Client, prefix: &[u8]) -> Vec<String> {
     names
 }
 
-/// Returns the ids that are listed without their keys, and repairs all other mismatches. A failure is only a
-/// warning.
-pub(crate) async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> BTreeSet<String> {
-    let mut keyless = BTreeSet::new();
+/// What the repair of a collection has left.
+pub(crate) struct Repaired {
+    /// The ids that are listed without their keys.
+    pub(crate) keyless: BTreeSet<String>,
+    /// How many checks and repairs have failed. A warning gives the cause of each.
+    pub(crate) failures: u64,
+}
+
+/// Repairs all mismatches but those of entities that are listed without their keys.
+pub(crate) async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> Repaired {
+    let (mut keyless, mut failures) = (BTreeSet::new(), 0_u64);
     let checking = async {
         let (collection, mut next) = (client.collection(name)?, Some(String::new()));
         while let Some(start) = next {
@@ -84,39 +94,41 @@ pub(crate) async fn repair(client: &Client, name: &str, progress: Progress<'_>) 
             for (id, mismatch) in checked.mismatches {
                 if mismatch == Mismatch::Lost {
                     keyless.insert(id);
-                } else {
-                    repair_one(&collection, (name, &id), mismatch, progress).await;
+                } else if !repair_one(&collection, (name, &id), mismatch, progress).await {
+                    failures += 1;
                 }
             }
             next = checked.next;
         }
         Ok::<_, EntityError>(())
     };
-    if let Err(error) = checking.await {
-        progress(format!(
-            "warning: the collection {name} was not checked: {error}; run \
-             `godwit collection check {name} --repair`"
-        ));
+    let checked = checking.await;
+    if let Err(error) = checked {
+        progress(format!("warning: the collection {name} was not checked: {error}"));
+        failures += 1;
     }
-    keyless
+    Repaired { keyless, failures }
 }
 
+/// Returns whether it has succeeded.
 async fn repair_one(
     collection: &Collection,
     (name, id): (&str, &str),
     mismatch: Mismatch,
     progress: Progress<'_>,
-) {
+) -> bool {
     let warn = |text: String| {
         progress(format!(
             "warning: the entity {name}/{}: {text}",
             id.escape_debug()
         ))
     };
-    match collection.repair(id).await {
+    let repaired = collection.repair(id).await;
+    match &repaired {
         Ok(repairs) => repairs.iter().for_each(|repair| warn(repair.to_string())),
         Err(error) => warn(format!("{mismatch}; it was not repaired: {error}")),
     }
+    repaired.is_ok()
 }
 
 pub(crate) fn warn_of_keyless(name: &str, count: usize, progress: Progress<'_>) {

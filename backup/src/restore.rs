@@ -57,6 +57,8 @@ pub struct Restored {
     pub skipped: u64,
     /// Keys of the cluster that the backup does not have.
     pub others: u64,
+    /// Checks of collections and repairs of entities that failed after the keys were written.
+    pub failed_repairs: u64,
 }
 
 /// Why an entity cannot return to the slot that it was saved in.
@@ -140,6 +142,16 @@ pub enum RestoreError {
     EntitiesElsewhere {
         /// All of them, by collection and id.
         entities: Vec<(String, Obstacle)>,
+    },
+    /// The check of a collection in the cluster, or the repair of one of its entities, has failed. No pair
+    /// was written.
+    #[error(
+        "nothing was restored: the check or repair of the collection {collection} has failed. Run \
+         `godwit collection check {collection} --repair`, and repeat the restore"
+    )]
+    Unrepaired {
+        /// Its name.
+        collection: String,
     },
     /// A partial restore point may lack the entity. Nothing was written.
     #[error(
@@ -229,11 +241,15 @@ pub async fn restore_with<E: From<RestoreError>>(
     let compared: Vec<Compared> = compared.buffered(SHARDS_AT_ONCE).try_collect().await?;
     let mut total = Compared::default();
     compared.into_iter().for_each(|of_shard| total.add(of_shard));
-    if !options.into_non_empty {
-        Box::pin(crate::entities::repair_all(client, chain, progress)).await?;
-    }
+    let failed_repairs = match options.into_non_empty {
+        true => 0,
+        false => Box::pin(crate::entities::repair_all(client, chain, progress)).await?,
+    };
     warn_of_leases(total.leased, progress);
-    Ok(total.restored(options)?)
+    Ok(Restored {
+        failed_repairs,
+        ..total.restored(options)?
+    })
 }
 
 pub(super) fn warn_of_leases(leased: u64, progress: Progress<'_>) {
@@ -453,6 +469,7 @@ impl Compared {
                 data_bytes: self.data_bytes,
                 skipped: self.skipped,
                 others: self.others,
+                failed_repairs: 0,
             });
         }
         Err(RestoreError::Differs {

@@ -138,6 +138,11 @@ pub enum BackupError {
         listed(.0)
     )]
     PlainEntities(Vec<String>),
+    #[error(
+        "the keys are restored, but checks or repairs of collections have failed ({0}): run `godwit \
+         collection check NAME --repair` for each collection that a warning names"
+    )]
+    FailedRepairs(u64),
     #[error("the points in {0} are encrypted: pass --encrypt-to, or name a new prefix or directory")]
     WasEncrypted(PathBuf),
     #[error("a continuous backup needs a bucket or a directory, and cannot go to standard output")]

@@ -362,6 +362,10 @@ impl Target<'_> {
         }
         match outcome {
             Ok(_) if !uncreated.is_empty() => Err(BackupError::PlainEntities(uncreated)),
+            Ok(RestoreOutcome::Done {
+                keys: Some(RestoredKeys::Whole(restored)),
+                ..
+            }) if restored.failed_repairs > 0 => Err(BackupError::FailedRepairs(restored.failed_repairs)),
             outcome => outcome,
         }
     }

@@ -188,6 +188,7 @@ fn restored(restored: &Restored) -> Output {
         data_bytes,
         skipped,
         others,
+        ..
     } = *restored;
     let document = json!({ "keys": keys, "data_bytes": data_bytes, "skipped": skipped, "others": others });
     let text = format!(
