@@ -84,7 +84,7 @@ pub(super) fn check(host: &Host, local: &LocalShard, part: &mut Part) {
             .mutation()
             .and_then(|it| it.entity.as_ref()?.staged.clone());
         let staged = staged.filter(|_| are_pairs_limited && commit_of(&request).is_some());
-        let claims = inline_claims(&request, &lowered).unwrap_or_else(|| {
+        let claims = inline_claims(host, &request, &lowered).unwrap_or_else(|| {
             request.change(|mutation| mutation.entity.get_or_insert_default().carries = false);
             Claims::new()
         });
@@ -122,13 +122,14 @@ fn exceeds(lowered: &Limits, key_bytes: usize, value: &[u8]) -> bool {
 
 /// The puts that need a former limit. `None` unless they are plain values for the entity that a commit
 /// brings.
-fn inline_claims(request: &Decoded, lowered: &Limits) -> Option<Claims> {
+fn inline_claims(host: &Host, request: &Decoded, lowered: &Limits) -> Option<Claims> {
+    let map = host.map();
     let (part, prefix) = (request.step()?.part()?, [&owner_of(request)[..], &[0]].concat());
     let are_many = part.writes.len() as u64 > lowered.transaction_actions_max;
     let puts = request
         .operation()?
         .puts()
-        .filter(|put| !entity_limits::is_internal(&put.key));
+        .filter(|put| !entity_limits::is_marker_or_locator(put, &map.collections));
     let claim = |put: &Put| {
         let is_copy = commit_of(request).is_some() && put.add.is_none() && put.append.is_none();
         (is_copy && put.key.starts_with(&prefix))

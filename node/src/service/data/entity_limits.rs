@@ -2,9 +2,10 @@
 //!
 //! Shards judge the [stored layout](layout). Every API reaches them through the SDK's, so all get these messages.
 
-use client::entity::layout::{self, KeyKind};
+use client::entity::layout::{self, KeyKind, Listing};
+use client::proto::CollectionRoute;
 use storage::shard::admission::Field;
-use storage::shard::command::{Act, Action, Mutation, Operation};
+use storage::shard::command::{Act, Action, Mutation, Operation, Put};
 use storage::shard::intents::Part;
 
 /// Restates that `field` has `size` and not at most `limit`. `None` if the layout added nothing to the size.
@@ -81,8 +82,22 @@ fn added_reads(part: &Part) -> usize {
         .count()
 }
 
-pub(super) fn is_internal(stored: &[u8]) -> bool {
+fn is_internal(stored: &[u8]) -> bool {
     layout::parse(stored).is_some_and(|key| !matches!(key.kind, KeyKind::Data { .. }))
+}
+
+/// Whether a put writes a marker or a locator of one of the collections, with a value that the SDK gives it.
+pub(super) fn is_marker_or_locator(put: &Put, collections: &[CollectionRoute]) -> bool {
+    let Some(key) = layout::parse(&put.key) else {
+        return false;
+    };
+    let is_usual = match key.kind {
+        KeyKind::Marker { .. } => put.value.is_empty(),
+        KeyKind::Locator => Listing::of(put.value.clone()).is_some(),
+        KeyKind::Data { .. } => false,
+    };
+    let is_plain = put.add.is_none() && put.append.is_none();
+    is_usual && is_plain && collections.iter().any(|route| route.name == key.collection)
 }
 
 /// The keys and bounds of what an entity's user can send.
@@ -146,6 +161,36 @@ mod tests {
             writes: Vec::new(),
         };
         assert_eq!(added_reads(&part), 2);
+    }
+
+    #[test]
+    fn a_marker_or_locator_has_a_collection_and_no_data() {
+        let collections = [CollectionRoute {
+            name: "u".to_owned(),
+            slots: Vec::new(),
+            own_shards: Vec::new(),
+        }];
+        for (key, value, expected) in [
+            ("u/at/001/x", "", true),
+            ("u/where/x", "001", true),
+            ("u/where/x", "001 deleted", true),
+            ("u/where/x", "001 in 002 pinned", true),
+            ("u/at/001/x", "data", false),
+            ("u/where/x", "001 data", false),
+            ("u/at/001/x\0k", "", false),
+            ("v/where/x", "001", false),
+        ] {
+            let put = Put {
+                key: key.into(),
+                value: value.into(),
+                ..Put::default()
+            };
+            assert_eq!(
+                is_marker_or_locator(&put, &collections),
+                expected,
+                "{key:?} {value:?}"
+            );
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
     let limits = [host.limits_wanted(own), host.limits_in_force(own)];
     let (mut long, mut are_admitted) = (Vec::new(), Vec::new());
     part.refuse(|request| {
-        let Some(rejection) = rejection_of(local, &limits, request) else {
+        let Some(rejection) = rejection_of(host, local, &limits, request) else {
             are_admitted.push(true);
             return None;
         };
@@ -44,6 +44,7 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
 /// Moves and restores bring data that was stored before, so a lowered limit spares them. It spares markers and locators
 /// too, or an entity with a long id could not be pinned or destroyed. A stored key can be put again, however long.
 fn rejection_of(
+    host: &Host,
     local: &LocalShard,
     [limits, in_force]: &[Limits; 2],
     request: &Decoded,
@@ -54,7 +55,7 @@ fn rejection_of(
     let entity = mutation.entity.as_deref();
     let is_spared = entity.is_some_and(|it| it.carries) || closure::restore_id(request).is_some();
     let lowered = if is_spared { limits } else { in_force };
-    let is_exempt = |key: &[u8]| entity.is_some() && lowered != limits && entity_limits::is_internal(key);
+    let is_exempt = |key: &[u8]| entity.is_some() && lowered != limits && is_put_as_usual(host, request, key);
     let bytes = request.encoded()?.len();
     match limits.check_lowered(lowered, &is_exempt, mutation, bytes) {
         Err(Rejection::TooLarge(Field::Key, ..)) if lowered.key_bytes_max < limits.key_bytes_max => {
@@ -71,6 +72,16 @@ fn rejection_of(
         }
         checked => checked.err(),
     }
+}
+
+/// Whether the request puts this key, and only as a marker or a locator.
+fn is_put_as_usual(host: &Host, request: &Decoded, key: &[u8]) -> bool {
+    let Some(operation) = request.operation() else {
+        return false;
+    };
+    let map = host.map();
+    let mut puts = operation.puts().filter(|put| put.key[..] == *key).peekable();
+    puts.peek().is_some() && puts.all(|put| entity_limits::is_marker_or_locator(put, &map.collections))
 }
 
 /// `None` if only the file of a folded shard can tell.

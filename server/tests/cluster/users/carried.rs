@@ -128,6 +128,17 @@ async fn only_the_pairs_of_the_source_pass_a_lowered_limit() {
         matches!(&single, reply::Result::Error(error) if error.code() == Code::TooLarge),
         "{single:?}"
     );
+    let marker = send(
+        &cluster,
+        1,
+        commit(1, Some(put(TARGET.to_owned(), &forged))),
+        None,
+    )
+    .await;
+    assert!(
+        matches!(&marker, reply::Result::Error(error) if error.code() == Code::TooLarge),
+        "{marker:?}"
+    );
     let inline = |key: &str, value: &[u8]| Some(put(format!("{TARGET}\0{key}"), value));
     let staged = |value: &[u8]| Some(put("k".to_owned(), value));
     for (sequence, keys, staged) in [
